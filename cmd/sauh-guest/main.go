@@ -1,5 +1,5 @@
-// Command sauh-guest is the init of the lab's probe guests, or a service in a cloud image or a container. See
-// internal/lab/guest.
+// Command sauh-guest is the init process of the probe guests, the minimal test guests of the lab (a simulated cluster
+// on one host). It can also run as a service in a cloud image or a container. See internal/lab/guest.
 package main
 
 import (

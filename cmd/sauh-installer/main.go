@@ -87,7 +87,7 @@ func install(ctx context.Context) error {
 	return sys.ShutDownMachine(true)
 }
 
-// rebootDelay is the time to read an error.
+// rebootDelay gives an operator time to read the error before the reboot.
 const rebootDelay = 30 * time.Second
 
 // explainFailure describes why an unattended installation has stopped and what happens next, and decides whether to

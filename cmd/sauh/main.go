@@ -3,9 +3,10 @@
 // Samba's generated certificate often has a negative serial number, which Go refuses by default.
 //go:debug x509negativeserial=1
 
-// Sauh turns three or more Linux machines into a private cloud. This one program is the node agent, the fencing guard,
-// the command line and the lab, selected by the first argument. All its connections use multipath TCP where the kernel
-// supports it, so that they survive the failure of a link.
+// Sauh turns three or more Linux machines into a private cloud. Depending on its first argument, this one program is
+// the agent (the per-node daemon), the guard (the node's self-fencing daemon), the command line, or the lab (a
+// simulated cluster on one host). All its connections use multipath TCP where the kernel supports it, so that they
+// survive the failure of a link.
 //
 // This package only reads the environment, turns signals into a context, and sets the exit status. Start reading at
 // internal/cli.
@@ -74,7 +75,7 @@ func run() int {
 	return p.Run(ctx, os.Args[1:])
 }
 
-// runGuard runs the guard, which starts this same program to keep the watchdog open.
+// runGuard runs the guard, which starts this same program as a helper process that keeps the watchdog device open.
 func runGuard(ctx context.Context, o daemon.GuardOptions) error {
 	return guard.Main(ctx, guard.Config{
 		Socket: o.Socket, Watchdog: o.Watchdog, CgroupRoot: o.CgroupRoot,

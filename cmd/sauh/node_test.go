@@ -18,8 +18,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// isolated runs the test again in new namespaces, and reports whether this is that run. No process outlives it.
-func isolated(t *testing.T) bool {
+// inNamespaces runs the test again in new namespaces, and reports whether this is that run. No process outlives it.
+func inNamespaces(t *testing.T) bool {
 	const mark = "SAUH_TEST_ISOLATED"
 	if os.Getenv(mark) != "" {
 		return true
@@ -44,7 +44,7 @@ func isolated(t *testing.T) bool {
 	return false
 }
 
-// unpack gives the namespaces of [isolated] the files and addresses of a fixture's node.
+// unpack gives the namespaces of [inNamespaces] the files and addresses of a fixture's node.
 func unpack(t *testing.T, fixture string) {
 	archive := testutil.Value(os.ReadFile(fixture))(t) // before a mount can hide it
 	testutil.Must(t, sys.PrivateMounts())
@@ -70,7 +70,8 @@ func unpack(t *testing.T, fixture string) {
 	}
 }
 
-// startAgent runs the agent of the unpacked node until the test ends, and returns a client once it is listening.
+// startAgent runs the agent (Sauh's per-node daemon) of the unpacked node until the test ends, and returns a client
+// once it is listening.
 func startAgent(t *testing.T) *client.Client {
 	var log bytes.Buffer
 	agent := exec.CommandContext(t.Context(), "/proc/self/exe", "agent", "--config", "/srv/agent.json")

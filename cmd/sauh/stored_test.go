@@ -20,19 +20,19 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// Each fixture is a node as a release left it. testdata/README.md describes them.
+// Each fixture holds the data that one release stored on a node. testdata/README.md describes them.
 func TestDataStoredByEachReleaseOpens(t *testing.T) {
 	if _, err := exec.LookPath("qemu-img"); err != nil {
 		t.Skip("needs qemu-img")
 	}
 	for _, release := range []string{"7a71ea2", "c59fe8fb", "61c4f691"} {
 		t.Run(release, func(t *testing.T) {
-			if !isolated(t) {
+			if !inNamespaces(t) {
 				return
 			}
 			responses := testutil.Value(os.ReadFile("testdata/" + release + ".jsonl"))(t)
 			unpack(t, "testdata/"+release+".tar.gz")
-			hasBackups := release != "7a71ea2" // and containers
+			hasBackups := release != "7a71ea2" // that release has no containers either
 			t.Run("node", func(t *testing.T) {
 				c := startAgent(t)
 				awaitQuorum(t, c)
@@ -51,7 +51,8 @@ func TestDataStoredByEachReleaseOpens(t *testing.T) {
 	}
 }
 
-// checkResponses requires the responses that the release gave. Objects may have gained fields.
+// checkResponses checks that the API still returns the responses recorded from the release. Objects may have gained
+// fields.
 func checkResponses(t *testing.T, c *client.Client, responses []byte) {
 	for line := range bytes.Lines(responses) {
 		var want struct {
@@ -148,7 +149,7 @@ func checkContainers(t *testing.T, c *client.Client) {
 		t.Skip("needs root to restore a container")
 	}
 	for _, id := range []string{"200", restore(t, c, "nas", "200"), restore(t, c, "repo", "200")} {
-		// `sauh ct mount` would need a guard.
+		// `sauh ct mount` would need the guard (the node's self-fencing daemon), which this test does not run.
 		volume := fmt.Sprintf("/srv/nas/images/%s/vm-%[1]s-disk-0.raw", id)
 		got, err := exec.CommandContext(t.Context(), "debugfs", "-R", "cat /etc/motd", volume).Output()
 		if string(got) != "root file system\n" {

@@ -20,11 +20,11 @@ type Access interface {
 
 // OpenID is the client for the providers of OpenID Connect realms.
 type OpenID interface {
-	// AuthURL returns the provider's login URL, which redirects the browser to back afterwards.
-	AuthURL(ctx context.Context, r access.Realm, back string, l access.OpenIDLogin) (string, error)
+	// AuthURL returns the provider's login URL. After the login, the provider redirects the browser to redirectURL.
+	AuthURL(ctx context.Context, r access.Realm, redirectURL string, l access.OpenIDLogin) (string, error)
 	// Claims exchanges an authorization code for the provider's claims. It does not check them against the cluster's
 	// users.
-	Claims(ctx context.Context, r access.Realm, back, code string, l access.OpenIDLogin) (map[string]any, error)
+	Claims(ctx context.Context, r access.Realm, redirectURL, code string, l access.OpenIDLogin) (map[string]any, error)
 }
 
 type userKey struct{}
@@ -34,7 +34,8 @@ func WithUser(ctx context.Context, id string) context.Context {
 	return context.WithValue(ctx, userKey{}, id)
 }
 
-// UserOf returns the user or token attached to ctx, or root@pam for work that the agent initiates itself.
+// UserOf returns the user or token attached to ctx, or root@pam for work that the agent (the per-node daemon) initiates
+// itself.
 func UserOf(ctx context.Context) string {
 	if id, _ := ctx.Value(userKey{}).(string); id != "" {
 		return id

@@ -43,18 +43,18 @@ type ACMEMeta struct {
 	ExternalAccountRequired bool     `json:"externalAccountRequired"`
 }
 
-// ACMEAccounts keeps the cluster's accounts. Changes run as tasks, whose IDs they return.
+// ACMEAccounts manages the cluster's ACME accounts. Changes run as tasks, whose IDs they return.
 type ACMEAccounts interface {
 	ACMEAccounts() []ACMEAccountName
 	ACMEAccount(name string) (ACMEAccount, error)
 	ACMEMeta(ctx context.Context, directory string) (ACMEMeta, error)
 	RegisterACMEAccount(ctx context.Context, r ACMERegistration) (upid string, err error)
-	// UpdateACMEAccount sets the contacts. Without any, it only reads them from the certificate authority.
+	// UpdateACMEAccount sets the contacts. If emails is empty, it only reads them from the certificate authority.
 	UpdateACMEAccount(ctx context.Context, name string, emails []string) (upid string, err error)
 	DeactivateACMEAccount(ctx context.Context, name string) (upid string, err error)
 }
 
-// ACMEPlugin is a way to answer challenges, without its data, which has credentials.
+// ACMEPlugin describes an ACME challenge plugin. It omits the plugin's data, which contains credentials.
 type ACMEPlugin struct {
 	Plugin          string `json:"plugin"`
 	Type            string `json:"type"`
@@ -65,7 +65,7 @@ type ACMEPlugin struct {
 	Digest          string `json:"digest"`
 }
 
-// ACMEPlugins keeps the challenge plugins.
+// ACMEPlugins manages the challenge plugins.
 type ACMEPlugins interface {
 	ACMEPlugins() ([]ACMEPlugin, error)
 	// EditACMEPlugin adds a plugin of the type newType, or changes one if that is "". Only root@pam may edit a hook.
@@ -73,17 +73,18 @@ type ACMEPlugins interface {
 	RemoveACMEPlugin(ctx context.Context, id string) error
 }
 
-// ACMEOrder says how the certificate of the cluster's name is ordered. Empty fields mean the defaults.
+// ACMEOrder holds the options for ordering the cluster certificate. Empty fields mean the defaults.
 type ACMEOrder struct {
 	Account string `json:"account,omitempty"`
 	Plugin  string `json:"plugin,omitempty"`
 	Alias   string `json:"alias,omitempty"`
 }
 
-// ClusterCertificate is the ACME certificate of the cluster's name.
+// ClusterCertificate is the ACME certificate for the DNS name of the cluster address, the floating address of the web
+// UI and the API.
 type ClusterCertificate struct {
 	ACMEOrder
-	// Names is empty if there is none.
+	// Names is empty if there is no certificate.
 	Names    []string `json:"names"`
 	Issuer   string   `json:"issuer,omitempty"`
 	NotAfter int64    `json:"notafter,omitempty"` // Unix seconds, like Renewal
@@ -92,8 +93,8 @@ type ClusterCertificate struct {
 
 // ACMECertificates orders certificates, in tasks. A failed order leaves the present certificate in place.
 type ACMECertificates interface {
-	// OrderNodeCertificate orders one for the domains in this node's configuration. Without force, it refuses to
-	// replace a certificate, or with renew one that is not due.
+	// OrderNodeCertificate orders a certificate for the domains in this node's configuration. Without force, it refuses
+	// to replace an existing certificate or, if renew is set, one that is not yet due for renewal.
 	OrderNodeCertificate(ctx context.Context, renew, force bool) (upid string, err error)
 	RevokeNodeCertificate(ctx context.Context) (upid string, err error)
 	ClusterCertificate() ClusterCertificate
@@ -102,7 +103,7 @@ type ACMECertificates interface {
 	RevokeClusterCertificate(ctx context.Context) (upid string, err error)
 }
 
-// ACME has all roles of the ACME client.
+// ACME combines the interfaces of the ACME client.
 type ACME interface {
 	ACMEAccounts
 	ACMEPlugins

@@ -36,8 +36,8 @@ type PruneRequest struct {
 	Storage string
 	// Retention is the text of prune-backups. If it is "", the storage must have that setting.
 	Retention string
-	// Type and VMID restrict the selection unless they are zero. VMID means the guest that has the ID, or if there is
-	// none, the former ones.
+	// Type and VMID restrict the selection unless they are zero. VMID selects the guest that has this ID now or, if
+	// there is none, the destroyed guests that had it.
 	Type backup.Type
 	VMID model.VMID
 	// WithCluster includes backups of the cluster's configuration when Type and VMID are zero.
@@ -46,7 +46,7 @@ type PruneRequest struct {
 	Permitted func(backup.Info) bool
 }
 
-// Selects reports whether the request is about a backup.
+// Selects reports whether the request applies to a backup.
 func (r PruneRequest) Selects(b backup.Info) bool {
 	if r.Type == "" && b.Type == backup.Cluster && !r.WithCluster || r.Permitted != nil && !r.Permitted(b) {
 		return false
@@ -54,13 +54,14 @@ func (r PruneRequest) Selects(b backup.Info) bool {
 	return (r.Type == "" || r.Type == b.Type) && (r.VMID == 0 || r.VMID == b.VMID)
 }
 
-// MarkedBackup is a backup and what pruning does with it.
+// MarkedBackup is a backup with the pruning decision for it.
 type MarkedBackup struct {
 	backup.Info
 	Mark vzdump.Mark
 }
 
-// MarkBackups applies a retention to the selected backups. Periods are those of zone.
+// MarkBackups applies a retention policy to the selected backups. Days, weeks and other periods are in the time zone
+// zone.
 func MarkBackups(
 	all []backup.Info, r vzdump.Retention, selects func(backup.Info) bool, zone *time.Location,
 ) []MarkedBackup {
@@ -69,7 +70,7 @@ func MarkBackups(
 	for i, b := range all {
 		candidates[i] = vzdump.Candidate{
 			Type: string(b.Type), VMID: b.VMID, Identity: b.Identity, Time: b.Time, Protected: b.Protected,
-			Unassigned: b.Relation != backup.Present && b.Owners == nil, // which includes another cluster's guests
+			Unassigned: b.Relation != backup.Present && b.Owners == nil, // includes another cluster's guests
 		}
 		candidates[i].Corrupt = b.Verification != nil && b.Verification.State == backup.Failed
 	}

@@ -22,8 +22,8 @@ type BackupJobs interface {
 	BackupInventory() (vzdump.Inventory, error)
 	// EditBackupJobs changes jobs.cfg. It may call change more than once.
 	EditBackupJobs(ctx context.Context, change func(*vzdump.JobFile) error) error
-	// RunBackupJob starts a job on all nodes concerned, even if it is disabled, and returns when they have started it.
-	// It returns model.ErrBusy if the job is running.
+	// RunBackupJob starts a job on all nodes that it applies to, even if it is disabled, and returns when they have
+	// started it. It returns model.ErrBusy if the job is running.
 	RunBackupJob(ctx context.Context, id string) ([]BackupJobTask, error)
 	// ExtractClusterBackup returns the file in a backup of the cluster's configuration, which may contain its secrets.
 	ExtractClusterBackup(ctx context.Context, volume string) (ConfigBackup, error)

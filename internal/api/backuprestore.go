@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Restores restores and verifies backups on this node. An archive is a volume ID, or the absolute path of a file.
-// That of a restore can also be a stream; see vzdump.StreamPrefix.
+// Restores restores and verifies backups on this node. An archive is a volume ID, or the absolute path of a file. For a
+// restore, it can also be a stream; see vzdump.StreamPrefix.
 type Restores interface {
 	// RestoreBackup starts a task that creates a guest from a backup, or replaces one.
 	RestoreBackup(ctx context.Context, r GuestRestoreRequest) (upid string, err error)
@@ -33,9 +33,10 @@ type GuestRestoreRequest struct {
 	HAManaged     bool
 	Pool          string
 	Bandwidth     pveconf.BandwidthRequest
-	// GuestOnly leaves out the [GuestReference]s that the backup has recorded.
+	// GuestOnly skips the cluster settings that the backup recorded for the guest, such as its pool; see
+	// [GuestReference].
 	GuestOnly bool
-	// Caller decides which of them are restored. nil is root.
+	// Caller's privileges decide which of those references are restored. nil is root.
 	Caller *access.Privileges
 	// Params override settings of the backup.
 	Params map[string]string
@@ -50,7 +51,7 @@ type GuestRestoreRequest struct {
 // RestorePlan is what a restore is about to create.
 type RestorePlan struct {
 	Kind model.GuestKind
-	// Values is the whole configuration, including a container's raw keys. As in a request to create a guest, a new
+	// Values is the whole configuration, including a container's lxc.* keys. As in a request to create a guest, a new
 	// volume is "STORAGE:SIZE" or "STORAGE:cloudinit".
 	Values map[string]string
 	// Replaced is the configuration of the guest that is replaced, and nil if there is none.
@@ -77,5 +78,5 @@ type VerifyRequest struct {
 // DefaultBootTimeout leaves time for a system that waits two minutes for its network, as systemd does.
 const DefaultBootTimeout = 5 * time.Minute
 
-// BootEvidence begins the line in the log of a successful boot test that says why the guest counts as booted.
+// BootEvidence is the prefix of the log line in which a successful boot test says why the guest counts as booted.
 const BootEvidence = "the backup boots: "

@@ -10,8 +10,8 @@ import (
 // BackupRuns backs up the guests of this node.
 type BackupRuns interface {
 	// SelectBackups returns the selected guests that are on this node. It returns ErrNotFound for an unknown pool, and
-	// if the only guest named is not on this node. Of several, those that do not exist are included, so that their
-	// backups fail without preventing the others.
+	// if s names a single guest that is not on this node. If s names several guests, those that do not exist are
+	// included, so that their backups fail without preventing the others.
 	SelectBackups(ctx context.Context, s vzdump.Selection) ([]model.VMID, error)
 	// Run starts a task that backs up the guests that o selects.
 	Run(ctx context.Context, o vzdump.Options) (upid string, err error)

@@ -12,7 +12,7 @@ type Ceph interface {
 	CephMaintenance
 
 	// QueryCeph returns the JSON output of a `ceph` query such as "osd", "tree". Errors: ErrUnavailable.
-	QueryCeph(ctx context.Context, question ...string) (json.RawMessage, error)
+	QueryCeph(ctx context.Context, command ...string) (json.RawMessage, error)
 	// CephDistribution reports which OSDs hold a volume's objects. Errors: ErrNotFound, and ErrInvalid for a volume
 	// outside Ceph.
 	CephDistribution(ctx context.Context, volid string) ([]ceph.Share, error)
@@ -68,7 +68,8 @@ type CephMaintenance interface {
 	SetCephFlags(ctx context.Context, flags map[string]bool) (upid string, err error)
 	// ScrubCephOSD requests a scrub and does not wait for it. ErrNotFound.
 	ScrubCephOSD(ctx context.Context, id int, deep bool) error
-	// CephObjection returns Ceph's reason not to stop or destroy a daemon, or "" if it is safe; see [ceph.CheckSafety].
+	// CephUnsafeReason returns Ceph's reason not to stop or destroy a daemon, or "" if it is safe; see
+	// [ceph.CheckSafety].
 	CephObjection(ctx context.Context, action, kind, id string) (string, error)
 	// CephCrushMap returns the decompiled CRUSH map.
 	CephCrushMap(ctx context.Context) (string, error)

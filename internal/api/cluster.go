@@ -17,7 +17,7 @@ type ClusterStatus struct {
 	ExpectedVotes int          `json:"expected_votes"`
 	TotalVotes    int          `json:"total_votes"` // votes of the nodes that are online
 	Quorum        int          `json:"quorum"`
-	Leader        string       `json:"leader"`  // node of the store's leader, "" without one
+	Leader        string       `json:"leader"`  // node of the etcd leader, "" without one
 	Manager       string       `json:"manager"` // node that runs the HA manager
 	ConfigVersion int64        `json:"config_version"`
 	Nodes         []NodeStatus `json:"nodes"`
@@ -25,7 +25,7 @@ type ClusterStatus struct {
 	Departing []string `json:"departing,omitempty"`
 }
 
-// NodeStatus is a node's row in [ClusterStatus].
+// NodeStatus is a node's row in [ClusterStatus]. Its Epoch is a counter that rises each time the node is fenced.
 type NodeStatus struct {
 	model.Node
 	Online      bool   `json:"online"`
@@ -80,7 +80,7 @@ type Cluster interface {
 	// another node, which must be powered off.
 	Leave(ctx context.Context, destroy string) error
 	Remove(ctx context.Context, node string) error
-	// Nodes lists the members from this node's copy of the store.
+	// Nodes lists the members from this node's copy of the store (the cluster's etcd).
 	Nodes(ctx context.Context) ([]model.Node, error)
 	Info(ctx context.Context) (NodeInfo, error)
 }

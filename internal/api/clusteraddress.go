@@ -2,7 +2,8 @@ package api
 
 import "context"
 
-// ClusterAddressStatus describes the address that moves between the nodes.
+// ClusterAddressStatus describes the cluster address: the floating IP address of the web UI and the API, which one node
+// holds at a time.
 type ClusterAddressStatus struct {
 	// Address has a prefix length. It is "" if the cluster has no address.
 	Address string `json:"address"`
@@ -12,7 +13,7 @@ type ClusterAddressStatus struct {
 	Holder string `json:"holder,omitempty"`
 	// Fingerprint is the SHA-256 of the certificate from the cluster's CA.
 	Fingerprint string `json:"fingerprint,omitempty"`
-	// Problems maps a node to the reason why it is not preferred.
+	// Problems maps a node to the reason why other nodes are preferred as the holder.
 	Problems map[string]string `json:"problems,omitempty"`
 }
 

@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/core/doctor"
 )
 
-// Doctor diagnoses this node.
+// Doctor runs the health checks of `sauh doctor` on this node.
 type Doctor interface {
 	// Examine returns within a few seconds, even if a check hangs.
 	Examine(ctx context.Context) doctor.Node

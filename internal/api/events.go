@@ -14,8 +14,9 @@ const (
 
 // Event reports that an object changed. Clients read the new state from the object's own route.
 type Event struct {
-	Revision int64  `json:"revision"` // the same on every node; several events can share one
-	Time     int64  `json:"time"`     // when this node received it, in Unix seconds
+	// the etcd revision, which is the same on every node; several events can share one
+	Revision int64  `json:"revision"`
+	Time     int64  `json:"time"` // when this node received it, in Unix seconds
 	Kind     string `json:"kind"`
 	ID       string `json:"id,omitempty"`
 	// created, changed, deleted, moved (to Node) or state (runtime state); for a task, started or ended

@@ -57,9 +57,10 @@ type Guests interface {
 	Owner(ctx context.Context, id model.VMID) (string, error)
 	// Kind returns the kind of any node's guest, also without quorum. It is model.VM for an ID that no guest has.
 	Kind(id model.VMID) model.GuestKind
-	// NextID returns an ID that no guest has had, as far as the store and this node's storages show.
+	// NextID returns an ID that no guest has had, as far as the cluster's etcd and this node's storages show.
 	NextID(ctx context.Context) (model.VMID, error)
-	// MayHaveExisted is true if a guest with this ID was deleted, and for some other IDs; see model.DeletedKey.
+	// MayHaveExisted reports whether a guest with this ID may have been deleted. It has false positives; see
+	// model.DeletedKey.
 	MayHaveExisted(id model.VMID) bool
 	Get(ctx context.Context, id model.VMID) (model.Guest, error)
 	Config(ctx context.Context, id model.VMID) (GuestConfig, error)
@@ -111,7 +112,7 @@ type GuestImport interface {
 	ImportGuest(ctx context.Context, id model.VMID, file []byte) error
 }
 
-// ImportCheck lists what prevents a guest's import, and which settings it would lose.
+// ImportCheck lists what prevents a guest's import and, in Losses, which of its settings would have no effect in Sauh.
 type ImportCheck struct {
 	Problems []string       `json:"problems"` // messages for users; any problem prevents the import
 	Losses   []pveconf.Loss `json:"losses"`

@@ -18,7 +18,7 @@ type GuestAddresses struct {
 	Reported []string `json:"-"`
 }
 
-// AddressBook knows the addresses of all guests of the cluster.
+// AddressBook lists the MAC and IP addresses of all guests of the cluster.
 type AddressBook interface {
 	// GuestAddresses returns a row for each guest, by ID. Callers must not modify the lists in the rows.
 	GuestAddresses(ctx context.Context) []GuestAddresses

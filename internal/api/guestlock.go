@@ -10,7 +10,7 @@ import (
 // GuestOperation is an operation that holds a guest's lock on this node.
 type GuestOperation struct {
 	What string
-	// Migration is set while the guest leaves this node, so that waiting for it is pointless.
+	// Migration is set while the guest migrates away from this node, in which case waiting for the lock is pointless.
 	Migration bool
 	// Done is closed when the lock is released.
 	Done <-chan struct{}
@@ -41,13 +41,13 @@ func (e *GuestBusyError) Error() string {
 
 func (e *GuestBusyError) Unwrap() error { return model.ErrBusy }
 
-// AppliedError is the failure of a request that has already changed something, and must therefore not be repeated.
+// PartlyAppliedError is the failure of a request that has already changed something, and must therefore not be retried.
 type AppliedError struct{ error }
 
 // Unwrap returns the cause.
 func (e AppliedError) Unwrap() error { return e.error }
 
-// Applied marks an error as an [AppliedError]. It returns nil for nil.
+// PartlyApplied marks an error as a [PartlyAppliedError]. It returns nil for nil.
 func Applied(err error) error {
 	if err == nil {
 		return nil

@@ -23,7 +23,8 @@ type HAResource struct {
 	Status string `json:"status,omitempty"` // started, stopped, starting, fence, recovery, migrate, error …
 	Reason string `json:"reason,omitempty"`
 	Target string `json:"target,omitempty"` // of migrate and relocate
-	// Protection is the verdict. It is missing without quorum, and if the guest does not exist.
+	// Protection says whether the guest would be recovered if its node failed. It is missing without quorum, and if the
+	// guest does not exist.
 	Protection *HAProtection `json:"protection,omitempty"`
 	// The effective settings, filled in by HAStatus, or by the client from the configuration.
 	MaxRestart  int  `json:"max_restart"`
@@ -39,7 +40,8 @@ type HAStatus struct {
 	// Problems are unreadable configuration files, on which HA bases no decisions, rules without effect, and nodes
 	// whose heartbeats are not received.
 	Problems []doctor.Issue `json:"problems,omitempty"`
-	// Local is the responding node. Without quorum, its own state is also suspect, because it cannot renew its lease.
+	// Local is the responding node. Without quorum, its own state is also "suspect", because it cannot renew its lease,
+	// the time-limited permission to run HA guests.
 	Local   string `json:"local,omitempty"`
 	Manager string `json:"manager"`
 	Quorate bool   `json:"quorate"`
@@ -56,7 +58,8 @@ type HAStatus struct {
 	Failovers []HAFailover `json:"failovers,omitempty"`
 }
 
-// HAFailover is the failure of one node and the recovery of its guests. Times are Unix milliseconds.
+// HAFailover is the failure of one node and the recovery of its guests. Epoch is the node's counter that rises each
+// time it is fenced. Times are Unix milliseconds.
 type HAFailover struct {
 	Node  string `json:"node"`
 	Epoch uint64 `json:"epoch"`
@@ -112,9 +115,9 @@ type HANodeStatus struct {
 	Node      string `json:"node"`
 	State     string `json:"state"` // online, suspect, fenced, left
 	Epoch     uint64 `json:"epoch"`
-	SilenceMS int64  `json:"silence_ms"` // since the last renewal arrived here
-	// Unseen is set if the node is not online and has not renewed since the responding agent started. SilenceMS then
-	// does not tell when it was last seen.
+	SilenceMS int64  `json:"silence_ms"` // time since its last lease renewal arrived here
+	// Unseen is set if the node is not online and has not renewed its lease since the responding node's agent (the
+	// per-node daemon) started. SilenceMS then does not tell when it was last seen.
 	Unseen bool `json:"unseen,omitempty"`
 	// MustJoin is set if the cluster was recovered or restored without the node.
 	MustJoin bool `json:"must_join,omitempty"`
@@ -220,7 +223,7 @@ type HAExplanation struct {
 	Failures     int      `json:"failures,omitempty"`
 	Tried        []string `json:"tried,omitempty"`
 	MoveFailures int      `json:"move_failures,omitempty"`
-	Away         string   `json:"away,omitempty"` // the node in maintenance to which it returns
+	Away         string   `json:"away,omitempty"` // the node that it left for maintenance, and will return to
 	// Protected reports whether the guest would be recovered if its node failed. Command is a queued command.
 	Protected bool   `json:"protected"`
 	Command   string `json:"command,omitempty"`
@@ -263,15 +266,18 @@ type HA interface {
 	// HANodeStates returns the nodes' State and Mode, which costs far less than HAStatus.
 	HANodeStates(ctx context.Context) ([]HANodeStatus, error)
 	HAExplain(ctx context.Context, sid string) (HAExplanation, error)
-	// HACheck returns the verdict on each resource. With fresh, all nodes first repeat their start checks.
+	// HACheck reports for each resource whether it would be recovered. With fresh, all nodes first check again which
+	// guests they could start.
 	HACheck(ctx context.Context, fresh bool) (HACheck, error)
 	// HAWhatIf simulates the failure of nodes with the planner that a real recovery would use.
 	HAWhatIf(ctx context.Context, nodes []string) (HAPlan, error)
-	// HAMaintenancePlan plans maintenance mode for nodes. Moves are their HA resources that are to run.
+	// HAMaintenancePlan plans maintenance mode for nodes. The plan's Moves are their HA resources that are requested to
+	// run.
 	HAMaintenancePlan(ctx context.Context, nodes []string) (HAPlan, error)
 }
 
-// HAAlarms manages the alarms of this node's double-run detector. They remain until an operator acknowledges them.
+// HAAlarms manages the alarms that this node raises when it sees a guest running on two nodes. They remain until an
+// operator acknowledges them.
 type HAAlarms interface {
 	Alarms(ctx context.Context) ([]HAAlarm, error)
 	// AcknowledgeAlarms clears this node's alarms for a guest. A guest that still runs twice raises a new one.
@@ -363,9 +369,9 @@ type HAFencing interface {
 	// SetFenceSecret writes a password to priv/fence/<name>; "" deletes it. The API cannot read it back.
 	SetFenceSecret(ctx context.Context, name, secret string) error
 	FenceMethods(ctx context.Context) ([]HAFenceMethod, error)
-	// FenceTest tests the fence methods of an online node and records the result. With switching, it really powers off
-	// the node, which must be empty.
-	FenceTest(ctx context.Context, node string, switching bool) ([]HAFenceMethod, error)
+	// FenceTest tests the fence methods of an online node and records the result. With powerOff, it really powers off
+	// the node, which must have no guests.
+	FenceTest(ctx context.Context, node string, powerOff bool) ([]HAFenceMethod, error)
 }
 
 // DrainOptions limit the total resources that the migrations of a drain use.

@@ -6,7 +6,8 @@ import "context"
 type Hardware interface {
 	// CPUModels are the values of a guest's cputype that can run on this node.
 	CPUModels(ctx context.Context) ([]CPUModel, error)
-	// CPUFlags are the flags that nodes compare. If accel is not "", only nodes with that accelerator support one.
+	// CPUFlags are the flags that are compared between nodes. If accel is not "", only nodes with that accelerator
+	// count as supporting a flag.
 	CPUFlags(ctx context.Context, accel string) ([]CPUFlag, error)
 	// MachineTypes are the versioned machine types of the installed QEMU, newest first.
 	MachineTypes(ctx context.Context) ([]MachineType, error)

@@ -18,9 +18,9 @@ type Image struct {
 	User string `json:"user"`
 	// NoSSH is set if the image is known to have no SSH server.
 	NoSSH bool `json:"no-ssh,omitempty"`
-	// CPU is the lowest level that the image boots with, such as "x86-64-v3", if the source names one.
+	// CPU is the lowest CPU level that the image boots with, such as "x86-64-v3", if the source names one.
 	CPU string `json:"cpu,omitempty"`
-	// Cached are the IDs of the downloaded copies that the answering node can use, newest first.
+	// Cached are the volume IDs of the downloaded copies that the responding node can use, newest first.
 	Cached []string `json:"cached"`
 }
 
@@ -58,7 +58,7 @@ func RegistryFile(reference, filename string) string {
 	return storage.UploadName(path.Base(cmp.Or(filename, reference))) + ".tar"
 }
 
-// ImageSource is a source of images, and what the answering node knows of it.
+// ImageSource is a source of images, with its state on the responding node.
 type ImageSource struct {
 	Name string `json:"name"`
 	Type string `json:"type"` // index, aplinfo, builder or builtin

@@ -9,7 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// Lines of a launch's task log that clients show: one for each step, and the command that logs in to the guest.
+// A launch creates and starts a guest from an image in one task. These prefixes mark the lines of its log that clients
+// show: one for each step, and the command that logs in to the guest.
 const (
 	LaunchStepPrefix  = "step: "
 	LaunchLoginPrefix = "log in with: "
@@ -23,7 +24,8 @@ func LaunchMayRemain(status string) bool {
 	return strings.HasPrefix(status, "interrupted:") || strings.Contains(status, LaunchLeftover)
 }
 
-// The phases of a launch, besides those of the download and of the disks. From PhaseWaitSSH on, the guest stays.
+// The phases of a launch, besides those of the download and of the disks. From PhaseWaitSSH on, a failure no longer
+// removes the guest.
 const (
 	PhaseStart   = "start"
 	PhaseWaitSSH = "wait-ssh"
@@ -46,7 +48,7 @@ type Launched struct {
 
 // Launch is a guest to create from an image, with all choices made and all permissions checked.
 type Launch struct {
-	// Guest lacks a catalog image, which has no volume yet.
+	// Guest omits the image if that comes from the catalog, because such an image has no volume yet.
 	Guest CreateGuestRequest
 	// Disk is the key of the system disk, which is on Storage and has at least DiskBytes.
 	Disk, Storage string
@@ -56,7 +58,7 @@ type Launch struct {
 	Image  Image
 	// Full copies the image even if a linked clone is possible.
 	Full bool
-	// User logs in, with a password if PasswordLogin is set.
+	// User is the login account in the guest. PasswordLogin allows it to log in with a password.
 	User          string
 	PasswordLogin bool
 	// Wait limits the wait for the SSH server; 0 skips it.
@@ -86,7 +88,7 @@ type Launcher interface {
 	Networks() []sdn.Network
 	// Place chooses a node. Its error has the reason for each node if none fits.
 	Place(needs NewGuestNeeds) (node string, err error)
-	// ReserveID keeps the next free ID from other launches, and counts the memory on this node, until release.
+	// ReserveID reserves the next free ID, and memory on this node, against other launches until release is called.
 	ReserveID(ctx context.Context, memoryMiB int64) (id model.VMID, release func(), err error)
 	// Launch starts the task on this node.
 	Launch(ctx context.Context, l Launch) (upid string, err error)

@@ -31,8 +31,8 @@ type NodeNetwork interface {
 	NetworkConfig() (NetworkConfig, error)
 	// EditNetwork applies edit to the staged configuration and stages the result. It changes nothing if edit fails.
 	EditNetwork(ctx context.Context, edit func(*netconf.Config, netconf.Host) (*netconf.Config, error)) error
-	// ApplyNetwork starts a task that activates the staged changes, and rolls them back if they cut the node off. wait
-	// is how long the network may take to work again; 0 is the default.
+	// ApplyNetwork starts a task that activates the staged changes, and rolls them back if they disconnect the node.
+	// wait is how long the network may take to work again; 0 is the default.
 	ApplyNetwork(ctx context.Context, wait time.Duration) (upid string, err error)
 	// RevertNetwork discards the staged changes.
 	RevertNetwork() error

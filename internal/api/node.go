@@ -9,7 +9,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// GuardStatus is the state of a node's guard.
+// GuardStatus is the state of a node's guard, the self-fencing daemon that freezes HA-managed guests when the node's
+// lease expires. Epoch is a counter that rises each time the node is fenced.
 type GuardStatus struct {
 	Connected   bool     `json:"connected"`
 	Epoch       uint64   `json:"epoch"`
@@ -67,7 +68,7 @@ type NodeInfo struct {
 	CommonCPU   []string `json:"common_cpu,omitempty"`
 	CommonLevel string   `json:"common_level,omitempty"`
 	Machine     Machine  `json:"machine"`
-	// Store is nil on a node that is not a cluster member.
+	// Store describes the node's copy of the cluster's etcd. It is nil on a node that is not a cluster member.
 	Store *StoreStatus `json:"store,omitempty"`
 	// Standalone is set only on a node without a cluster.
 	Standalone *StandaloneInfo `json:"standalone,omitempty"`
@@ -79,7 +80,7 @@ type StandaloneInfo struct {
 	Fingerprint string `json:"fingerprint"` // SHA-256 of the self-signed certificate, "AB:CD:…"
 	// Former says how the last membership ended, such as "left cluster demo at TIME"; "" if there was none.
 	Former string `json:"former,omitempty"`
-	// Unavailable means that the agent does not listen at URL.
+	// Unavailable means that the agent (the per-node daemon) does not listen at URL.
 	Unavailable bool `json:"unavailable,omitempty"`
 }
 
@@ -109,11 +110,11 @@ type HostSettings interface {
 	SetResolver(servers []string, search string) error
 	// BlockDevices are the node's disks, sorted by path, each with its partitions.
 	BlockDevices(ctx context.Context) ([]BlockDevice, error)
-	// Certificate returns the certificate that the node serves on port 8006. OwnCertificate returns the custom
+	// Certificate returns the certificate that the node serves on port 8006. CustomCertificate returns the custom
 	// certificate, which is served to clients that request one of its names, or nil.
 	Certificate() (*x509.Certificate, error)
 	OwnCertificate() *x509.Certificate
-	// SetOwnCertificate takes a PEM chain and key. An empty key keeps the current one.
+	// SetCustomCertificate takes a PEM chain and key. An empty key keeps the current one.
 	SetOwnCertificate(chain, key string) error
 	RemoveOwnCertificate() error
 }

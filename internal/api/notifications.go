@@ -83,7 +83,7 @@ func NotificationStatusOf(c *notify.Config, s *notify.State) NotificationStatus 
 	return out
 }
 
-// Complaints returns what doctor reports: configuration errors, and targets that keep failing.
+// Complaints returns the problems that `sauh doctor` reports: configuration errors, and targets that keep failing.
 func (s NotificationStatus) Complaints() (out []doctor.Issue) {
 	for _, text := range s.Problems {
 		out = append(out, doctor.Issue{Code: doctor.NotificationsFail, Text: text})

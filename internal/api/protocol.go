@@ -17,7 +17,7 @@ type CoveredMethod struct {
 	Extra       []string `json:"more,omitempty"`
 }
 
-// The Proxmox VE API level that this server implements. Clients select features by it, so Sauh's own version is
+// The Proxmox VE version whose API this server implements. Clients select features by it, so Sauh's own version is
 // reported separately.
 const (
 	LevelRelease = "9.2"

@@ -19,7 +19,8 @@ type Realm struct {
 type Directory interface {
 	// Authenticate returns nil if the directory accepts the password of a user, whose name has no realm.
 	Authenticate(ctx context.Context, d access.Directory, name, password string) error
-	// Accounts returns the state of the named users by user ID, except for those about whom the directory cannot tell.
+	// Accounts returns the state of the named users by user ID. It omits users whose state the directory cannot
+	// determine.
 	Accounts(ctx context.Context, d access.Directory, names []string) (map[string]access.DirectoryAccount, error)
 	// Check validates the filters and DNs. With connect, it also logs in as bind_dn.
 	Check(ctx context.Context, d access.Directory, connect bool) error

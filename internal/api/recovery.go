@@ -75,7 +75,7 @@ type Recovery interface {
 	// Recover starts a task that makes this node the cluster's only voter. cluster is the cluster's name, as a
 	// confirmation. The node's API restarts during the task.
 	Recover(ctx context.Context, cluster string, survivors []string) (upid string, err error)
-	// Restore is Recover from a backup, for a node that is not a member or whose store is damaged. It returns when the
-	// cluster runs.
+	// Restore is Recover from a backup, for a node that is not a member or whose etcd database is damaged. It returns
+	// when the cluster is running.
 	Restore(ctx context.Context, r RestoreRequest, backup io.Reader) (RecoveryPlan, error)
 }

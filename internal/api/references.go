@@ -11,7 +11,7 @@ type GuestReferences interface {
 // ReferenceType is the kind of a [GuestReference].
 type ReferenceType string
 
-// The types of references, with their IDs.
+// The types of references. The trailing comments say what GuestReference.ID holds.
 const (
 	RefPool         ReferenceType = "pool"             // the pool
 	RefPermissions  ReferenceType = "permissions"      // none
@@ -28,7 +28,7 @@ const (
 type GuestReference struct {
 	Type ReferenceType `json:"type"`
 	ID   string        `json:"id,omitempty"`
-	// Sole means that the whole backup job or HA rule is deleted with the guest.
+	// Sole means that the backup job or HA rule has no effect without the guest, and is therefore deleted with it.
 	Sole bool `json:"sole,omitempty"`
 }
 

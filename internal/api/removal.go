@@ -16,7 +16,7 @@ type Removal interface {
 	ForceRemove(ctx context.Context, node string) (upid string, err error)
 	// Orphans lists the orphaned guests by ID.
 	Orphans(ctx context.Context) ([]OrphanedGuest, error)
-	// RestoreOrphan starts a task that makes the answering node the owner of an orphaned guest.
+	// RestoreOrphan starts a task that makes the responding node the owner of an orphaned guest.
 	RestoreOrphan(ctx context.Context, id model.VMID, r RestoreOrphanRequest) (upid string, err error)
 	// DiscardOrphan deletes an orphaned guest's configuration and settings. It deletes no volume.
 	DiscardOrphan(ctx context.Context, id model.VMID) error
@@ -59,7 +59,7 @@ type RestoreOrphanRequest struct {
 	NodeIsOff bool
 }
 
-// NodeCertificates renews the answering node's certificate from the cluster's CA.
+// NodeCertificates renews the responding node's certificate from the cluster's CA.
 type NodeCertificates interface {
 	// RenewCertificate returns the new certificate, which is already in use.
 	RenewCertificate(ctx context.Context) (*x509.Certificate, error)

@@ -26,7 +26,8 @@ type Replication struct {
 }
 
 // Synchronous reports whether the job replicates each write. Its State.Sync is then the current time while it is in
-// sync, Next is 0, and Running means that it is syncing. State.Failures stays 0 during a planned stale period.
+// sync, Next is 0, and Running means that it is syncing. State.Failures stays 0 while the replica is out of date for a
+// planned reason.
 func (r Replication) Synchronous() bool { return r.State.Synchronous.Status != "" }
 
 // Replications configures and runs replication jobs.

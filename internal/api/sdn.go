@@ -37,7 +37,7 @@ type GuestNetworks interface {
 	CreateNetwork(ctx context.Context, r NetworkRequest) (GuestNetwork, error)
 	// DeleteNetwork removes a network and the permissions on it. Errors: model.ErrNotFound, model.ErrBusy.
 	DeleteNetwork(ctx context.Context, name string) error
-	// AwaitNetworks waits a few seconds for the online nodes to follow the last change.
+	// AwaitNetworks waits a few seconds for the online nodes to apply the last change.
 	AwaitNetworks(ctx context.Context)
 	// Addresses are sorted by network and address.
 	Addresses() []NetworkAddress
@@ -154,7 +154,7 @@ type PortForward struct {
 
 // NetworkLeases changes the addresses in guest networks by hand.
 type NetworkLeases interface {
-	// Reserve gives an address to a MAC address, instead of the one that it has. Errors: model.ErrExists.
+	// Reserve assigns an IP address to a MAC address, replacing its current lease. Errors: model.ErrExists.
 	Reserve(ctx context.Context, l sdn.Lease) error
 	// Release deletes a reservation. Errors: model.ErrNotFound, model.ErrBusy.
 	Release(ctx context.Context, network string, address netip.Addr) error
@@ -164,8 +164,8 @@ type NetworkLeases interface {
 type PortForwards interface {
 	// Forwards are sorted by port.
 	Forwards() []sdn.Forward
-	// AddForward picks a port if f has none, and returns an equal forward that exists.
-	// Errors: model.ErrExists, model.ErrInvalid.
+	// AddForward picks a port if f has none. If an equal forward already exists, it returns that one. Errors:
+	// model.ErrExists, model.ErrInvalid.
 	AddForward(ctx context.Context, f sdn.Forward) (sdn.Forward, error)
 	RemoveForward(ctx context.Context, protocol string, port int) error
 }

@@ -12,7 +12,7 @@ type Sessions interface {
 	// Revocations returns the revocations known to this node. The caller must not modify them.
 	Revocations() *access.Revocations
 	EndSession(ctx context.Context, s access.Session) error
-	// SetDirectoryAccounts records what a directory says about users, by their IDs.
+	// SetDirectoryAccounts records the account states that an LDAP directory has reported, by user ID.
 	SetDirectoryAccounts(ctx context.Context, accounts map[string]access.DirectoryAccount) error
 }
 

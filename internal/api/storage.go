@@ -16,14 +16,15 @@ type StorageInfo struct {
 	Path    string `json:"path,omitempty"`
 	Content string `json:"content"`
 	Shared  bool   `json:"shared"`
-	// LateWrites is set if the writes of a partitioned node may still arrive later, so its guard must block them.
+	// LateWrites is set if the writes of a partitioned node may still reach the storage after its guests were stopped.
+	// The node's guard (its self-fencing daemon) must then block them.
 	LateWrites bool   `json:"late_writes"`
 	Active     bool   `json:"active"`
 	Reason     string `json:"reason,omitempty"` // why it is not active
 	// Skipped is set if this node does not try to use the storage: it is disabled, restricted to other nodes, or
 	// unsupported.
 	Skipped bool `json:"-"`
-	// Witness is set if the node is a witness, which uses no storage.
+	// Witness is set if the node is a witness, which only votes and uses no storage.
 	Witness bool `json:"witness,omitempty"`
 	storage.Capacity
 	// Keys are those of its section in storage.cfg, and Digest is that file's.

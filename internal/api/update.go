@@ -14,7 +14,7 @@ type ClusterUpdates interface {
 	LastUpdate() rollout.Update
 	// StartUpdate returns once the update is recorded. It refuses a plan with blockers.
 	StartUpdate(ctx context.Context, o rollout.UpdateOptions) error
-	// ResumeUpdate repeats the step at which the update has failed. shutdown is as in the options.
+	// ResumeUpdate repeats the step at which the update has failed. shutdown is as in rollout.UpdateOptions.
 	ResumeUpdate(ctx context.Context, shutdown bool) error
 	CancelUpdate(ctx context.Context) error
 }

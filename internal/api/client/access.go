@@ -116,7 +116,7 @@ func (c *Client) ACL(ctx context.Context) (list []ACLEntry, err error) {
 
 // Grant grants a role on a path to "name@realm", "name@realm!token" or "@group". With remove, it revokes the role.
 func (c *Client) Grant(ctx context.Context, path, subject, role string, propagate, remove bool) error {
-	v := values("path", path, "roles", role, "delete", b01(remove))
+	v := values("path", path, "roles", role, "delete", boolParam(remove))
 	if !propagate {
 		v.Set("propagate", "0")
 	}
@@ -150,7 +150,7 @@ func (c *Client) AddRole(ctx context.Context, name, privileges string) error {
 
 // SetRole replaces a role's privileges or, with add, extends them. They are comma-separated.
 func (c *Client) SetRole(ctx context.Context, name, privileges string, add bool) error {
-	return c.put(ctx, "/access/roles/"+esc(name), values("privs", privileges, "append", b01(add)), nil)
+	return c.put(ctx, "/access/roles/"+esc(name), values("privs", privileges, "append", boolParam(add)), nil)
 }
 
 // RemoveRole deletes a role and its ACL entries.
@@ -189,7 +189,7 @@ func (c *Client) RemoveGroup(ctx context.Context, name string) error {
 type Pool struct {
 	Name    string `json:"poolid"`
 	Comment string `json:"comment,omitempty"`
-	// Network is the one that a self-service setup has created for the pool. Only a list has it.
+	// Network is the guest network that [Client.SetUpPool] has created for the pool. Only [Client.Pools] fills it in.
 	Network string `json:"network,omitempty"`
 	Members []struct {
 		ID string `json:"id"` // "qemu/100", "storage/n1/nas"
@@ -226,12 +226,12 @@ func (c *Client) RemovePool(ctx context.Context, name string) error {
 // ChangePool adds comma-separated guests and storages to a pool or, with remove, removes them. move allows taking a
 // guest from another pool.
 func (c *Client) ChangePool(ctx context.Context, name, guests, storages string, remove, move bool) error {
-	form := values("poolid", name, "vms", guests, "storage", storages, "delete", b01(remove), "allow-move", b01(move))
+	form := values("poolid", name, "vms", guests, "storage", storages, "delete", boolParam(remove), "allow-move", boolParam(move))
 	return c.put(ctx, "/pools", form, nil)
 }
 
-// OnlyPool returns the pool in which the caller may create a guest with this ID. It is "" if there are several, or if
-// the caller needs none.
+// OnlyPool returns the only pool in which the caller may create a guest with this ID. It is "" if there are several, or
+// if the caller may create the guest without a pool.
 func (c *Client) OnlyPool(ctx context.Context, id model.VMID) (string, error) {
 	var granted map[string]map[string]int
 	if err := c.get(ctx, "/sauh/session/permissions", nil, &granted); err != nil {

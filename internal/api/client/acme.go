@@ -82,12 +82,12 @@ func (c *Client) RevokeNodeCertificate(ctx context.Context, node string) (upid s
 	return upid, c.del(ctx, nodeACME(node), nil, &upid)
 }
 
-// ClusterCertificate describes the ACME certificate of the cluster's name.
+// ClusterCertificate describes the ACME certificate for the cluster's DNS name.
 func (c *Client) ClusterCertificate(ctx context.Context) (cert api.ClusterCertificate, err error) {
 	return cert, c.get(ctx, clusterCertificate, nil, &cert)
 }
 
-// OrderClusterCertificate starts an order for the cluster's name.
+// OrderClusterCertificate starts an order for the cluster's DNS name.
 func (c *Client) OrderClusterCertificate(ctx context.Context, o api.ACMEOrder) (upid string, err error) {
 	return upid, c.post(ctx, clusterCertificate, values("account", o.Account, "plugin", o.Plugin, "alias", o.Alias),
 		&upid)

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// BackupPlace is a storage that allows backups, and a node that can use it.
+// BackupPlace is a backup location: a storage that allows backups, and a node that can use it.
 type BackupPlace struct {
 	Storage string `json:"storage"`
 	Node    string `json:"node"`

@@ -20,7 +20,7 @@ func cephPath(node, what string) string { return "/nodes/" + esc(node) + "/ceph/
 func (c *Client) InitCeph(ctx context.Context, node string, r api.CephInit) error {
 	return c.post(ctx, cephPath(node, "init"), values(
 		"network", r.Network, "cluster-network", r.ClusterNetwork, "size", strconv.Itoa(r.Size), "min_size",
-		strconv.Itoa(r.MinSize), "small", b01(r.Small),
+		strconv.Itoa(r.MinSize), "small", boolParam(r.Small),
 	), nil)
 }
 
@@ -46,7 +46,7 @@ func (c *Client) CreateCephOSD(ctx context.Context, node, path string, size int6
 
 // DestroyCephOSD removes an OSD of a node; see api.Ceph.
 func (c *Client) DestroyCephOSD(ctx context.Context, node string, id int, wipe, force bool) (upid string, err error) {
-	return upid, c.del(ctx, cephPath(node, "osd/"+strconv.Itoa(id)), values("cleanup", b01(wipe), "force", b01(force)),
+	return upid, c.del(ctx, cephPath(node, "osd/"+strconv.Itoa(id)), values("cleanup", boolParam(wipe), "force", boolParam(force)),
 		&upid)
 }
 
@@ -54,7 +54,7 @@ func (c *Client) DestroyCephOSD(ctx context.Context, node string, id int, wipe, 
 func (c *Client) CreateCephPool(ctx context.Context, node string, p api.CephPool) (upid string, err error) {
 	return upid, c.post(ctx, cephPath(node, "pool"), values(
 		"name", p.Name, "size", strconv.Itoa(p.Size), "min_size", strconv.Itoa(p.MinSize), "pg_num",
-		strconv.Itoa(p.PGs), "add_storages", b01(p.Storage),
+		strconv.Itoa(p.PGs), "add_storages", boolParam(p.Storage),
 	), &upid)
 }
 
@@ -108,7 +108,7 @@ func (c *Client) SetCephRack(ctx context.Context, node, rack string) error {
 
 // ForgetCephNode removes the daemons of a permanently lost node from Ceph.
 func (c *Client) ForgetCephNode(ctx context.Context, node string, force bool) (upid string, err error) {
-	return upid, c.post(ctx, "/sauh/ceph/forget", values("node", node, "force", b01(force)), &upid)
+	return upid, c.post(ctx, "/sauh/ceph/forget", values("node", node, "force", boolParam(force)), &upid)
 }
 
 // SetCephOSD marks an OSD in or out.
@@ -125,7 +125,7 @@ func (c *Client) DestroyCephPool(
 	ctx context.Context, node, name string, storages, force bool,
 ) (upid string, err error) {
 	return upid, c.del(ctx, cephPath(node, "pool/"+esc(name)),
-		values("remove_storages", b01(storages), "force", b01(force)), &upid)
+		values("remove_storages", boolParam(storages), "force", boolParam(force)), &upid)
 }
 
 // RestartCeph restarts the daemons of a node that service selects; see [api.CephDaemons].
@@ -140,7 +140,7 @@ func (c *Client) StartCeph(ctx context.Context, node, service string) (upid stri
 
 // StopCeph stops the daemons of a node that service selects.
 func (c *Client) StopCeph(ctx context.Context, node, service string, force bool) (upid string, err error) {
-	return upid, c.post(ctx, cephPath(node, "stop"), values("service", service, "force", b01(force)), &upid)
+	return upid, c.post(ctx, cephPath(node, "stop"), values("service", service, "force", boolParam(force)), &upid)
 }
 
 // CephFlag is a cluster-wide OSD flag.
@@ -166,7 +166,7 @@ func (c *Client) SetCephFlag(ctx context.Context, flag string, set bool) error {
 
 // ScrubCephOSD requests a scrub of an OSD.
 func (c *Client) ScrubCephOSD(ctx context.Context, id int, deep bool) error {
-	return c.post(ctx, cephPath(LocalNode, "osd/"+strconv.Itoa(id)+"/scrub"), values("deep", b01(deep)), nil)
+	return c.post(ctx, cephPath(LocalNode, "osd/"+strconv.Itoa(id)+"/scrub"), values("deep", boolParam(deep)), nil)
 }
 
 // CephLog returns the last lines of the cluster log that have at least the given level, one of [ceph.LogLevels].

@@ -1,5 +1,5 @@
-// Package client is the typed client of Sauh's API. The CLI, the lab and tests use it to talk to an agent, over its
-// Unix socket or over HTTPS.
+// Package client is the typed client of Sauh's API. The CLI, the lab (a simulated cluster) and tests use it to talk to
+// an agent (the per-node daemon), over its Unix socket or over HTTPS.
 //
 // It implements only the wire format, with one file per resource. Every error response is returned as an [*Error] with
 // the server's message. Start reading with [New].
@@ -164,7 +164,7 @@ func (e *UnreachableError) Error() string {
 	if strings.HasPrefix(e.Address, "https://") {
 		return fmt.Sprintf(
 			"the Sauh agent on %s is not responding; check that it is running and reachable from this machine (%v)",
-			e.Address, innermost(e.Err),
+			e.Address, rootCause(e.Err),
 		)
 	}
 	where := ""
@@ -174,14 +174,14 @@ func (e *UnreachableError) Error() string {
 	}
 	return fmt.Sprintf("the Sauh agent on %s is not responding; start it with 'systemctl start sauh-agent' or 'sauh "+
 		"agent'%s (%v)",
-		e.Address, where, innermost(e.Err))
+		e.Address, where, rootCause(e.Err))
 }
 
 // Unwrap returns the cause.
 func (e *UnreachableError) Unwrap() error { return e.Err }
 
-// innermost returns the root cause of a network error, such as "no such file or directory".
-func innermost(err error) error {
+// rootCause returns the innermost cause of a network error, such as "no such file or directory".
+func rootCause(err error) error {
 	for {
 		next := errors.Unwrap(err)
 		if next == nil {
@@ -311,7 +311,7 @@ func values(pairs ...string) url.Values {
 	return v
 }
 
-func b01(b bool) string {
+func boolParam(b bool) string {
 	if b {
 		return "1"
 	}

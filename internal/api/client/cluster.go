@@ -8,12 +8,12 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// LocalNode is the node name that refers to the agent that receives the request.
+// LocalNode is the node name that refers to the agent (the per-node daemon) that receives the request.
 const LocalNode = "localhost"
 
 // Version is the agent's version information.
 type Version struct {
-	Release string `json:"release"` // level of the Proxmox VE API
+	Release string `json:"release"` // Proxmox VE release whose API it implements
 	Version string `json:"version"`
 	Commit  string `json:"repoid"`
 	Sauh    string `json:"sauh"`

@@ -8,7 +8,7 @@ import (
 
 const clusterAddress = "/sauh/cluster/address"
 
-// ClusterAddress describes the address that moves between the nodes.
+// ClusterAddress describes the cluster address: the floating IP address of the web UI and the API.
 func (c *Client) ClusterAddress(ctx context.Context) (st api.ClusterAddressStatus, err error) {
 	return st, c.get(ctx, clusterAddress, nil, &st)
 }

@@ -20,7 +20,7 @@ import (
 )
 
 func (c *Client) containerURL(node string, id model.VMID, path string) string {
-	return c.base + api.Prefix + c.For(model.CT).ownGuestPath(node, id) + path
+	return c.base + api.Prefix + c.For(model.CT).sauhGuestPath(node, id) + path
 }
 
 // Exec runs a command in a container and returns its exit status. The command is killed when ctx is cancelled. Nil

@@ -15,8 +15,8 @@ import (
 )
 
 // Events calls f for each change in the cluster that the user may see, starting now or, if after is positive, after
-// that revision. It returns when ctx is done, or with an [*UnreachableError] when the agent closes the connection. last
-// is the revision to resume from.
+// that etcd revision. It returns when ctx is done, or with an [*UnreachableError] when the server closes the
+// connection. last is the revision to resume from.
 func (c *Client) Events(ctx context.Context, after int64, f func(api.Event)) (last int64, err error) {
 	params := values()
 	if after > 0 {

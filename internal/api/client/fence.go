@@ -30,7 +30,7 @@ func (c *Client) SetFenceFile(ctx context.Context, text, digest string) error {
 	return c.put(ctx, "/sauh/ha/fence", v, nil)
 }
 
-// FenceMethods lists each node's fence methods with their grades.
+// FenceMethods lists each node's fence methods with their grades, which say whether they have passed a test.
 func (c *Client) FenceMethods(ctx context.Context) (list []api.HAFenceMethod, err error) {
 	return list, c.get(ctx, "/sauh/ha/fence/methods", nil, &list)
 }
@@ -62,7 +62,7 @@ func (c *Client) SetFenceSecret(ctx context.Context, name, secret string) error 
 	return c.put(ctx, path, values("secret", secret), nil)
 }
 
-// FenceTest tests a node's fence methods. With switching, it really powers the node off.
-func (c *Client) FenceTest(ctx context.Context, node string, switching bool) (list []api.HAFenceMethod, err error) {
-	return list, c.post(ctx, "/sauh/ha/fence-test/"+esc(node), values("switch", b01(switching)), &list)
+// FenceTest tests a node's fence methods. With powerOff, it really powers the node off.
+func (c *Client) FenceTest(ctx context.Context, node string, powerOff bool) (list []api.HAFenceMethod, err error) {
+	return list, c.post(ctx, "/sauh/ha/fence-test/"+esc(node), values("switch", boolParam(powerOff)), &list)
 }

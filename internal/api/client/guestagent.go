@@ -74,7 +74,7 @@ func (c *Client) AgentReadFile(
 func (c *Client) AgentWriteFile(
 	ctx context.Context, node string, id model.VMID, path string, data []byte, add bool,
 ) error {
-	v := values("file", path, "append", b01(add))
+	v := values("file", path, "append", boolParam(add))
 	v.Set("content", base64.StdEncoding.EncodeToString(data))
 	return c.post(ctx, "/sauh"+c.agentPath(node, id)+"/file-write", v, nil)
 }

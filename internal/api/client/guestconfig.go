@@ -15,10 +15,11 @@ import (
 
 // GuestConfig returns a guest's configuration and digest. It includes pending changes unless current is set.
 func (c *Client) GuestConfig(ctx context.Context, node string, id model.VMID, current bool) (api.GuestConfig, error) {
-	return c.config(ctx, c.guestPath(node, id)+"/config", values("current", b01(current)), node, id)
+	return c.config(ctx, c.guestPath(node, id)+"/config", values("current", boolParam(current)), node, id)
 }
 
-// StoredConfig is GuestConfig from the responding node's store cache, which needs no other node and may be stale.
+// StoredConfig is GuestConfig from the responding node's cache of the cluster's etcd. It needs no other node and may be
+// stale.
 func (c *Client) StoredConfig(ctx context.Context, node string, id model.VMID) (api.GuestConfig, error) {
 	return c.config(ctx, "/sauh/guests/"+id.String()+"/config", nil, node, id)
 }
@@ -105,7 +106,7 @@ func (c *Client) BeginEdit(ctx context.Context, node string, id model.VMID, e ap
 
 func editValues(e api.GuestEdit) url.Values {
 	v := values("delete", strings.Join(e.Delete, ","), "revert", strings.Join(e.Revert, ","), "digest", e.Digest,
-		"force", b01(e.Force), "skiplock", b01(e.SkipLock))
+		"force", boolParam(e.Force), "skiplock", boolParam(e.SkipLock))
 	for k, val := range e.Set {
 		v.Set(k, val)
 	}

@@ -27,7 +27,7 @@ func (c *Client) Snapshots(ctx context.Context, node string, id model.VMID) (lis
 func (c *Client) CreateSnapshot(
 	ctx context.Context, node string, id model.VMID, r api.SnapshotRequest,
 ) (upid string, err error) {
-	v := values("snapname", r.Name, "description", r.Description, "vmstate", b01(r.Memory))
+	v := values("snapname", r.Name, "description", r.Description, "vmstate", boolParam(r.Memory))
 	return upid, c.post(ctx, c.guestPath(node, id)+"/snapshot", v, &upid)
 }
 
@@ -39,14 +39,14 @@ func (c *Client) snapshotPath(node string, id model.VMID, name string) string {
 func (c *Client) DeleteSnapshot(
 	ctx context.Context, node string, id model.VMID, name string, force bool,
 ) (upid string, err error) {
-	return upid, c.del(ctx, c.snapshotPath(node, id, name), values("force", b01(force)), &upid)
+	return upid, c.del(ctx, c.snapshotPath(node, id, name), values("force", boolParam(force)), &upid)
 }
 
 // Rollback reverts a guest to a snapshot.
 func (c *Client) Rollback(
 	ctx context.Context, node string, id model.VMID, name string, start bool,
 ) (upid string, err error) {
-	return upid, c.post(ctx, c.snapshotPath(node, id, name)+"/rollback", values("start", b01(start)), &upid)
+	return upid, c.post(ctx, c.snapshotPath(node, id, name)+"/rollback", values("start", boolParam(start)), &upid)
 }
 
 // CloneGuest clones a guest.
@@ -54,7 +54,7 @@ func (c *Client) CloneGuest(
 	ctx context.Context, node string, id model.VMID, r api.CloneRequest,
 ) (upid string, err error) {
 	v := values("newid", r.NewID.String(), c.byKind("name", "hostname"), r.Name, "description", r.Description,
-		"full", b01(r.Full), "snapname", r.Snapshot,
+		"full", boolParam(r.Full), "snapname", r.Snapshot,
 		"storage", r.Storage, "format", r.Format, "target", r.Target, "bwlimit", bwlimit(r.Bandwidth.KiB))
 	return upid, c.post(ctx, c.guestPath(node, id)+"/clone", v, &upid)
 }
@@ -92,8 +92,8 @@ func (c *Client) ResizeDisk(
 func (c *Client) MoveDisk(
 	ctx context.Context, node string, id model.VMID, r api.MoveDiskRequest,
 ) (upid string, err error) {
-	v := values(c.byKind("disk", "volume"), r.Disk, "storage", r.Storage, "format", r.Format, "delete", b01(r.Delete),
-		"check", b01(r.Check), "bwlimit", bwlimit(r.Bandwidth.KiB))
+	v := values(c.byKind("disk", "volume"), r.Disk, "storage", r.Storage, "format", r.Format, "delete", boolParam(r.Delete),
+		"check", boolParam(r.Check), "bwlimit", bwlimit(r.Bandwidth.KiB))
 	return upid, c.post(ctx, c.guestPath(node, id)+c.byKind("/move_disk", "/move_volume"), v, &upid)
 }
 
@@ -103,7 +103,7 @@ func (c *Client) ReassignDisk(
 ) (upid string, err error) {
 	v := values(c.byKind("disk", "volume"), r.Disk, "target-vmid", r.Target.String(),
 		c.byKind("target-disk", "target-volume"), r.TargetDisk,
-		"digest", r.Digest, "target-digest", r.TargetDigest, "check", b01(r.Check))
+		"digest", r.Digest, "target-digest", r.TargetDigest, "check", boolParam(r.Check))
 	return upid, c.post(ctx, c.guestPath(node, id)+c.byKind("/move_disk", "/move_volume"), v, &upid)
 }
 
@@ -111,25 +111,25 @@ func (c *Client) ReassignDisk(
 func (c *Client) ExportDisk(
 	ctx context.Context, node string, id model.VMID, r api.ExportDiskRequest,
 ) (upid string, err error) {
-	return upid, c.post(ctx, c.ownGuestPath(node, id)+"/export",
+	return upid, c.post(ctx, c.sauhGuestPath(node, id)+"/export",
 		values("disk", r.Disk, "snapshot", r.Snapshot, "file", r.File, "format", r.Format), &upid)
 }
 
-func (c *Client) ownGuestPath(node string, id model.VMID) string {
+func (c *Client) sauhGuestPath(node string, id model.VMID) string {
 	return "/sauh" + c.guestPath(node, id)
 }
 
 // UnlockGuest cleans up after an interrupted operation and removes the guest's lock.
 func (c *Client) UnlockGuest(ctx context.Context, node string, id model.VMID) (upid string, err error) {
-	return upid, c.post(ctx, c.ownGuestPath(node, id)+"/unlock", nil, &upid)
+	return upid, c.post(ctx, c.sauhGuestPath(node, id)+"/unlock", nil, &upid)
 }
 
 // RescanGuest adds unreferenced volumes to a guest's configuration, updates the disk sizes, and returns the changes.
 func (c *Client) RescanGuest(ctx context.Context, node string, id model.VMID) (output []string, err error) {
-	return output, c.post(ctx, c.ownGuestPath(node, id)+"/rescan", nil, &output)
+	return output, c.post(ctx, c.sauhGuestPath(node, id)+"/rescan", nil, &output)
 }
 
 // PreviewRescan returns what [Client.RescanGuest] would change.
 func (c *Client) PreviewRescan(ctx context.Context, node string, id model.VMID) (output []string, err error) {
-	return output, c.post(ctx, c.ownGuestPath(node, id)+"/rescan", values("dryrun", "1"), &output)
+	return output, c.post(ctx, c.sauhGuestPath(node, id)+"/rescan", values("dryrun", "1"), &output)
 }

@@ -61,7 +61,7 @@ type GuestStatus struct {
 	DiskWrite int64   `json:"diskwrite"`
 	NetIn     int64   `json:"netin"`
 	NetOut    int64   `json:"netout"`
-	Frozen    int     `json:"frozen,omitempty"` // 1 while the guard has frozen it
+	Frozen    int     `json:"frozen,omitempty"` // 1 while the guard (the self-fencing daemon) has frozen it
 	// A container's root file system and swap, in bytes.
 	Disk    int64 `json:"disk,omitempty"`
 	Swap    int64 `json:"swap,omitempty"`
@@ -117,7 +117,7 @@ func (c *Client) CreateGuest(ctx context.Context, node string, r api.CreateGuest
 	if s := r.Container; s != nil {
 		kind = model.CT
 		maps.Copy(v, values("ostemplate", s.Template, "storage", s.Storage, "password", s.Password,
-			"ssh-public-keys", s.SSHKeys, "ignore-unpack-errors", b01(s.IgnoreUnpackErrors), "format", r.Format))
+			"ssh-public-keys", s.SSHKeys, "ignore-unpack-errors", boolParam(s.IgnoreUnpackErrors), "format", r.Format))
 	}
 	return upid, c.post(ctx, "/nodes/"+esc(node)+"/"+kind.Type(), v, &upid)
 }
@@ -134,8 +134,8 @@ func (c *Client) DestroyGuest(
 func (c *Client) Destroy(
 	ctx context.Context, node string, id model.VMID, r api.DestroyRequest,
 ) (upid string, err error) {
-	v := values("purge", b01(r.Purge), "destroy-unreferenced-disks", b01(r.Unreferenced), "skiplock", b01(r.SkipLock),
-		"force", b01(r.Force))
+	v := values("purge", boolParam(r.Purge), "destroy-unreferenced-disks", boolParam(r.Unreferenced), "skiplock", boolParam(r.SkipLock),
+		"force", boolParam(r.Force))
 	return upid, c.del(ctx, c.guestPath(node, id), v, &upid)
 }
 

@@ -114,7 +114,8 @@ func (c *Client) HAExplain(ctx context.Context, sid string) (e api.HAExplanation
 	return e, c.get(ctx, "/sauh/ha/explain/"+esc(sid), nil, &e)
 }
 
-// HACheck returns the verdict on each HA resource. With fresh, all nodes first repeat their start checks.
+// HACheck reports for each HA resource whether it would be recovered. With fresh, all nodes first check again which
+// guests they could start.
 func (c *Client) HACheck(ctx context.Context, fresh bool) (check api.HACheck, err error) {
 	if fresh {
 		return check, c.post(ctx, "/sauh/ha/check", nil, &check)
@@ -197,7 +198,8 @@ func (c *Client) NodeCommand(ctx context.Context, node, command string) error {
 	return c.post(ctx, "/nodes/"+esc(node)+"/status", values("command", command), nil)
 }
 
-// Drain prepares the agent's node for a shutdown or reboot, and returns when the caller may power the machine off.
+// Drain prepares the node that receives the request for a shutdown or reboot, and returns when the caller may power the
+// machine off.
 func (c *Client) Drain(ctx context.Context, reboot bool) error {
-	return c.post(ctx, "/sauh/drain", values("reboot", b01(reboot)), nil)
+	return c.post(ctx, "/sauh/drain", values("reboot", boolParam(reboot)), nil)
 }

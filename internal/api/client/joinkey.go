@@ -30,7 +30,7 @@ func MemberFingerprint(ctx context.Context, host string) (string, error) {
 
 // FetchJoinKey logs in to a member and creates a key. Each connection checks the fingerprint during its TLS handshake.
 func FetchJoinKey(ctx context.Context, r api.PasswordJoin, valid time.Duration) (api.JoinKey, error) {
-	if r.Fingerprint == "" { // the client would trust the system's CAs instead
+	if r.Fingerprint == "" { // without one, the client would trust the system's CAs
 		return api.JoinKey{}, errors.New("the fingerprint of the member's certificate is missing")
 	}
 	ctx, cancel := context.WithTimeout(ctx, keyRequestTimeout)
@@ -47,7 +47,7 @@ func FetchJoinKey(ctx context.Context, r api.PasswordJoin, valid time.Duration) 
 	defer root.Close()
 	key, err := root.ClusterKey(ctx, valid)
 	if err != nil {
-		// A standalone node's own advice is meant for its local user.
+		// The error of a node without a cluster has advice for that node's own user, which would mislead here.
 		if info, infoErr := root.NodeInfo(ctx, LocalNode); infoErr == nil && info.Standalone != nil {
 			return api.JoinKey{}, fmt.Errorf("%s is not a cluster member; use a member's address", r.Host)
 		}

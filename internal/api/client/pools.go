@@ -34,7 +34,7 @@ type PoolSetup struct {
 
 // SetUpPool creates what is missing of s, and returns the pools that the users work in.
 func (c *Client) SetUpPool(ctx context.Context, s PoolSetup) (pools []string, err error) {
-	v := values("poolid", s.Pool, "users", strings.Join(s.Users, ","), "each", b01(s.Each),
+	v := values("poolid", s.Pool, "users", strings.Join(s.Users, ","), "each", boolParam(s.Each),
 		"storage", strings.Join(s.Storages, ","), "network", s.Network, "new-network", s.NewNetwork, "bridge", s.Bridge)
 	return pools, c.post(ctx, "/sauh/pools/setup", withLimits(v, s.Limits), &pools)
 }

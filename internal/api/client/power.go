@@ -18,7 +18,7 @@ func (c *Client) StartGuest(ctx context.Context, node string, id model.VMID) (up
 func (c *Client) PowerAction(
 	ctx context.Context, node string, id model.VMID, verb string, r api.PowerRequest,
 ) (upid string, err error) {
-	v := values("forceStop", b01(r.Force), "overrule-shutdown", b01(r.Overrule), "skiplock", b01(r.SkipLock))
+	v := values("forceStop", boolParam(r.Force), "overrule-shutdown", boolParam(r.Overrule), "skiplock", boolParam(r.SkipLock))
 	if r.Timeout > 0 {
 		v.Set("timeout", strconv.FormatInt(int64((r.Timeout+time.Second-1)/time.Second), 10))
 	}

@@ -6,11 +6,12 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// ChangeAddresses switches a node to new addresses. Its record follows when its agent has restarted.
+// ChangeAddresses switches a node to new addresses. Its record in the cluster is updated when its agent (the per-node
+// daemon) has restarted.
 func (c *Client) ChangeAddresses(
 	ctx context.Context, node string, r api.AddressChange,
 ) (out api.AddressResult, err error) {
-	params := values("mgmt", r.Mgmt, "cluster", r.Cluster, "keep-old", b01(r.KeepOld))
+	params := values("mgmt", r.Mgmt, "cluster", r.Cluster, "keep-old", boolParam(r.KeepOld))
 	err = c.put(ctx, "/sauh/nodes/"+esc(node)+"/addresses", params, &out)
 	return out, err
 }

@@ -63,19 +63,19 @@ func (c *Client) RemoveSyncJob(ctx context.Context, id string) error {
 	return c.del(ctx, syncJobs+"/"+esc(id), nil, nil)
 }
 
-// OpenIDAddress returns a realm's login URL, which redirects the browser to back with a code and a state.
-func (c *Client) OpenIDAddress(ctx context.Context, realm, back string) (address string, err error) {
-	return address, c.post(ctx, "/access/openid/auth-url", values("realm", realm, "redirect-url", back), &address)
+// OpenIDAddress returns a realm's login URL, which redirects the browser to redirectURL with a code and a state.
+func (c *Client) OpenIDAddress(ctx context.Context, realm, redirectURL string) (address string, err error) {
+	return address, c.post(ctx, "/access/openid/auth-url", values("realm", realm, "redirect-url", redirectURL), &address)
 }
 
 // OpenIDLogin exchanges the code and state for an authentication header that is valid for two hours.
 func (c *Client) OpenIDLogin(
-	ctx context.Context, code, state, back string,
+	ctx context.Context, code, state, redirectURL string,
 ) (user string, header http.Header, err error) {
 	var result struct {
 		User string `json:"username"`
 		ticket
 	}
-	err = c.post(ctx, "/access/openid/login", values("code", code, "state", state, "redirect-url", back), &result)
+	err = c.post(ctx, "/access/openid/login", values("code", code, "state", state, "redirect-url", redirectURL), &result)
 	return result.User, result.header(), err
 }

@@ -7,12 +7,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// LeftBehind returns what recoveries of a guest have left behind, and what [Client.Reattach] would do with it.
+// LeftBehind returns the configuration lines, such as CDs, that were dropped when a guest was recovered from a failed
+// node, and what [Client.Reattach] would do with them.
 func (c *Client) LeftBehind(ctx context.Context, node string, id model.VMID) (all []api.Reattachment, err error) {
-	return all, c.get(ctx, c.ownGuestPath(node, id)+"/reattach", nil, &all)
+	return all, c.get(ctx, c.sauhGuestPath(node, id)+"/reattach", nil, &all)
 }
 
-// Reattach attaches what recoveries of a guest have left behind, or discards its report. only is a key, a volume or "".
+// Reattach restores the lines that [Client.LeftBehind] reports, or discards them from the report. only selects a key or
+// a volume; "" selects all.
 func (c *Client) Reattach(
 	ctx context.Context, node string, id model.VMID, only string, discard bool,
 ) (all []api.Reattachment, err error) {
@@ -20,5 +22,5 @@ func (c *Client) Reattach(
 	if discard {
 		params.Set("discard", "1")
 	}
-	return all, c.post(ctx, c.ownGuestPath(node, id)+"/reattach", params, &all)
+	return all, c.post(ctx, c.sauhGuestPath(node, id)+"/reattach", params, &all)
 }

@@ -23,8 +23,8 @@ func (e *CertificateError) Error() string {
 		e.Presented, e.Trusted)
 }
 
-// errSeen aborts a handshake once the certificate has been received.
-var errSeen = errors.New("certificate received")
+// errCertificateReceived aborts a handshake once the certificate has been received.
+var errCertificateReceived = errors.New("certificate received")
 
 // Fingerprint fetches a server's certificate and returns its SHA-256, "AB:CD:…". It sends nothing else.
 //
@@ -41,7 +41,7 @@ func (c *Client) Fingerprint(ctx context.Context, expected func(fingerprint stri
 		InsecureSkipVerify: true, //nolint:gosec // the user verifies the fingerprint
 		VerifyConnection: func(s tls.ConnectionState) error {
 			seen = append(seen, s)
-			return errSeen
+			return errCertificateReceived
 		},
 	}
 	address := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "443"))
@@ -79,7 +79,7 @@ func dialTLS(ctx context.Context, address, name string, config *tls.Config) (net
 // its name.
 func dialPinned(config *tls.Config) func(ctx context.Context, _, address string) (net.Conn, error) {
 	return func(ctx context.Context, _, address string) (net.Conn, error) {
-		host, _, _ := net.SplitHostPort(address) // net/http has joined them
+		host, _, _ := net.SplitHostPort(address) // net/http passes a valid host:port
 		conn, err := dialTLS(ctx, address, host, config)
 		if _, other := errors.AsType[*CertificateError](err); other {
 			if plain, err := dialTLS(ctx, address, "", config); err == nil {

@@ -26,7 +26,7 @@ func (c *Client) Orphans(ctx context.Context) (all []api.OrphanedGuest, err erro
 func (c *Client) RestoreOrphan(
 	ctx context.Context, node string, id model.VMID, r api.RestoreOrphanRequest,
 ) (upid string, err error) {
-	v := values("accept-loss", b01(r.AcceptLoss), "node-is-off", b01(r.NodeIsOff))
+	v := values("accept-loss", boolParam(r.AcceptLoss), "node-is-off", boolParam(r.NodeIsOff))
 	return upid, c.post(ctx, "/sauh/nodes/"+esc(node)+"/orphans/"+id.String()+"/restore", v, &upid)
 }
 

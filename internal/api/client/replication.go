@@ -40,15 +40,15 @@ func (c *Client) SetReplication(ctx context.Context, id string, e api.Edit) erro
 
 // RemoveReplication removes a job; see api.Replications.
 func (c *Client) RemoveReplication(ctx context.Context, id string, keep, force bool) error {
-	return c.del(ctx, "/cluster/replication/"+esc(id), values("keep", b01(keep), "force", b01(force)), nil)
+	return c.del(ctx, "/cluster/replication/"+esc(id), values("keep", boolParam(keep), "force", boolParam(force)), nil)
 }
 
 // FailOver reassigns a failed node's guest to node; see api.Failovers.
 func (c *Client) FailOver(
 	ctx context.Context, node string, id model.VMID, r api.FailoverRequest,
 ) (upid string, err error) {
-	v := values("accept-loss", b01(r.AcceptLoss), "node-is-off", b01(r.NodeIsOff), "start", b01(r.Start))
-	return upid, c.post(ctx, c.ownGuestPath(node, id)+"/failover", v, &upid)
+	v := values("accept-loss", boolParam(r.AcceptLoss), "node-is-off", boolParam(r.NodeIsOff), "start", boolParam(r.Start))
+	return upid, c.post(ctx, c.sauhGuestPath(node, id)+"/failover", v, &upid)
 }
 
 // Failovers lists the guests that were recovered from replicas.
@@ -61,7 +61,7 @@ func (c *Client) RunReplication(ctx context.Context, node, id string) (upid stri
 	return upid, c.post(ctx, "/nodes/"+esc(node)+"/replication/"+esc(id)+"/schedule_now", nil, &upid)
 }
 
-// VerifyReplication compares the disks of a synchronous job with their replicas; node has the guest.
+// VerifyReplication compares the disks of a synchronous job with their replicas. node is the guest's node.
 func (c *Client) VerifyReplication(ctx context.Context, node, id string) (upid string, err error) {
 	return upid, c.post(ctx, "/sauh/nodes/"+esc(node)+"/replication/"+esc(id)+"/verify", nil, &upid)
 }

@@ -11,5 +11,5 @@ import (
 func (c *Client) CommandLine(
 	ctx context.Context, node string, id model.VMID, snapshot string,
 ) (argv []string, err error) {
-	return argv, c.do(ctx, http.MethodGet, c.ownGuestPath(node, id)+"/showcmd", values("snapshot", snapshot), &argv)
+	return argv, c.do(ctx, http.MethodGet, c.sauhGuestPath(node, id)+"/showcmd", values("snapshot", snapshot), &argv)
 }

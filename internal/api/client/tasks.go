@@ -74,7 +74,7 @@ func pollInterval(running time.Duration) time.Duration {
 	return min(20*time.Millisecond+running/10, 200*time.Millisecond)
 }
 
-// unreachableTimeout is how long WaitTask tolerates an unreachable node: the time of two leader elections in the store.
+// unreachableTimeout is how long WaitTask tolerates an unreachable node: the time of two etcd leader elections.
 const unreachableTimeout = 5 * time.Second
 
 // WaitTask waits until a task has finished. It calls onLog for each log line and onProgress for each change of

@@ -41,15 +41,15 @@ func (Client) Authenticate(ctx context.Context, d access.Directory, name, passwo
 		}
 		err = conn.Bind(dn, password)
 		if err != nil && !isUnwilling(err) { // the server may have counted even an attempt that timed out
-			return wrongLogin{err}
+			return loginRejectedError{err}
 		}
 		return explainBind(err)
 	})
 }
 
-// wrongLogin is a server's decision about a user, which a second server must not be asked to repeat: each attempt
-// counts towards the account's lockout.
-type wrongLogin struct{ error }
+// loginRejectedError is a server's decision about a user, which a second server must not be asked to repeat: each
+// attempt counts towards the account's lockout.
+type loginRejectedError struct{ error }
 
 // isRefusal reports whether a bind has failed for a reason that may depend on the password.
 func isRefusal(err error) bool {
@@ -78,7 +78,7 @@ func bindName(conn *ldap.Conn, d access.Directory, name string) (string, error) 
 	if d.Domain != "" && strings.Contains(name, "@") {
 		return name, nil
 	}
-	if !d.Searchable() { // with bind_dn, a search is exact: this may be another account's principal name
+	if !d.Searchable() { // with bind_dn, search instead: name@domain may be another account's principal name
 		return name + "@" + d.Domain, nil
 	}
 	err := bindService(conn, d)
@@ -89,14 +89,14 @@ func bindName(conn *ldap.Conn, d access.Directory, name string) (string, error) 
 		return "", err
 	}
 	result, err := conn.Search(&ldap.SearchRequest{
-		BaseDN: d.BaseDN, Scope: ldap.ScopeWholeSubtree, Attributes: []string{"1.1"}, // which means none
+		BaseDN: d.BaseDN, Scope: ldap.ScopeWholeSubtree, Attributes: []string{"1.1"}, // LDAP for "no attributes"
 		Filter: "(" + d.UserAttr + "=" + ldap.EscapeFilter(name) + ")",
 	})
 	if err != nil {
 		return "", fmt.Errorf("search %s: %w", d.BaseDN, err)
 	}
 	if n := len(result.Entries); n != 1 {
-		return "", wrongLogin{fmt.Errorf("the directory has %d entries with that %s", n, d.UserAttr)}
+		return "", loginRejectedError{fmt.Errorf("the directory has %d entries with that %s", n, d.UserAttr)}
 	}
 	return result.Entries[0].DN, nil
 }
@@ -164,7 +164,7 @@ func withServer(ctx context.Context, d access.Directory, timeout time.Duration, 
 	var failures []string
 	for _, server := range d.Servers {
 		err := withConn(ctx, d, server, timeout, f)
-		if _, decided := errors.AsType[wrongLogin](err); err == nil || decided {
+		if _, decided := errors.AsType[loginRejectedError](err); err == nil || decided {
 			return err
 		}
 		if ctx.Err() != nil {

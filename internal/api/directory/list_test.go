@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// Samba sends all members at once, so Windows' parts are tested here.
+// Samba sends all members at once, so the ranged retrieval of Windows servers is tested here.
 func TestTheMembersOfALargeGroupAreReadInParts(t *testing.T) {
 	part := func(name string, values ...string) *ldap.Entry {
 		return ldap.NewEntry("cn=all", map[string][]string{"member": nil, name: values})

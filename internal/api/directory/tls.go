@@ -15,7 +15,7 @@ import (
 const maxPEMBytes = 2 << 20
 
 func tlsConfig(d access.Directory, server string) (*tls.Config, error) {
-	host, _, _ := net.SplitHostPort(server) // access has joined them
+	host, _, _ := net.SplitHostPort(server) // package access supplies a valid host:port
 	config := &tls.Config{ServerName: host, InsecureSkipVerify: !d.Verify, MinVersion: map[string]uint16{
 		"tlsv1": tls.VersionTLS10, "tlsv1_1": tls.VersionTLS11, "tlsv1_2": tls.VersionTLS12,
 		"tlsv1_3": tls.VersionTLS13,

@@ -134,15 +134,15 @@ func (c *Client) provider(ctx context.Context, r access.Realm) (rp.RelyingParty,
 	return party, err
 }
 
-// AuthURL returns the provider's login URL, which redirects the browser to back. Errors: model.ErrUnavailable.
-func (c *Client) AuthURL(ctx context.Context, r access.Realm, back string, l access.OpenIDLogin) (string, error) {
+// AuthURL returns the provider's login URL, which redirects the browser to redirectURL. Errors: model.ErrUnavailable.
+func (c *Client) AuthURL(ctx context.Context, r access.Realm, redirectURL string, l access.OpenIDLogin) (string, error) {
 	party, err := c.provider(ctx, r)
 	if err != nil {
 		return "", err
 	}
 	options := []rp.AuthURLOpt{
 		rp.WithCodeChallenge(oidc.NewSHACodeChallenge(l.Verifier)), rp.AuthURLOpt(rp.WithURLParam("nonce", l.Nonce)),
-		rp.AuthURLOpt(rp.WithURLParam("redirect_uri", back)),
+		rp.AuthURLOpt(rp.WithURLParam("redirect_uri", redirectURL)),
 	}
 	for option, name := range map[string]string{"prompt": "prompt", "acr-values": "acr_values"} {
 		if value := r.Options[option]; value != "" {
@@ -152,9 +152,10 @@ func (c *Client) AuthURL(ctx context.Context, r access.Realm, back string, l acc
 	return rp.AuthURL(l.State, party, options...), nil
 }
 
-// Claims exchanges the code that the browser delivered to back. Errors: model.ErrUnavailable, model.ErrForbidden.
+// Claims exchanges the code that the browser delivered to redirectURL. Errors: model.ErrUnavailable,
+// model.ErrForbidden.
 func (c *Client) Claims(
-	ctx context.Context, r access.Realm, back, code string, l access.OpenIDLogin,
+	ctx context.Context, r access.Realm, redirectURL, code string, l access.OpenIDLogin,
 ) (map[string]any, error) {
 	party, err := c.provider(ctx, r)
 	if err != nil {
@@ -162,7 +163,7 @@ func (c *Client) Claims(
 	}
 	ctx = context.WithValue(ctx, nonceKey{}, l.Nonce)
 	tokens, err := rp.CodeExchange[*oidc.IDTokenClaims](ctx, code, party, rp.WithCodeVerifier(l.Verifier),
-		rp.CodeExchangeOpt(rp.WithURLParam("redirect_uri", back)))
+		rp.CodeExchangeOpt(rp.WithURLParam("redirect_uri", redirectURL)))
 	if err != nil {
 		return nil, model.Errorf(model.ErrForbidden, "the provider of realm '%s' did not confirm the login: %v",
 			r.Name, err)

@@ -24,7 +24,7 @@ const (
 	sessionHeader = "Sauh-Session"
 )
 
-// csrfHeader carries the token that a ticket needs for changes.
+// csrfHeader carries the CSRF token, which changing requests must send together with a ticket.
 const csrfHeader = "CSRFPreventionToken"
 
 // notLoggedIn returns a 401 error without a body, as clients expect.
@@ -123,7 +123,7 @@ func (s *Server) authenticateTicket(
 	// refused.
 	exempt := r.Method == http.MethodGet || r.Method == http.MethodPost && isUpload(path)
 	if r.Method == http.MethodGet && len(path) > 0 && path[len(path)-1] == "vncwebsocket" {
-		return db.Privileges(user), nil // it requires a console ticket, which another site cannot know
+		return db.Privileges(user), nil // the route also requires a console ticket, which another site cannot know
 	}
 	if !exempt || http.NewCrossOriginProtection().Check(asPost(r)) != nil {
 		return nil, &Error{
@@ -134,7 +134,7 @@ func (s *Server) authenticateTicket(
 	return db.Privileges(user), nil
 }
 
-// isUpload tells /nodes/n1/storage/nas/upload from a token or another object named "upload".
+// isUpload distinguishes /nodes/n1/storage/nas/upload from a token or another object named "upload".
 func isUpload(path []string) bool {
 	return len(path) == 5 && path[0] == "nodes" && path[2] == "storage" && path[4] == "upload"
 }

@@ -18,19 +18,19 @@ func ServeCoverage(_ context.Context, c *Call) (any, error) {
 
 // coverage compares the schema, whose order it keeps, with the routes.
 func coverage(all *schema.API, routes []Route) api.Coverage {
-	built := map[*schema.Method]*Route{}
+	implemented := map[*schema.Method]*Route{}
 	for i := range routes {
-		built[routes[i].Params.Method] = &routes[i]
+		implemented[routes[i].Params.Method] = &routes[i]
 	}
 	c := api.Coverage{Version: schema.Version, Built: []api.CoveredMethod{}, Missing: []api.CoveredMethod{}}
 	for _, m := range all.Methods {
 		method, path, _ := strings.Cut(m.Name, " ")
-		one := api.CoveredMethod{Method: method, Path: path}
-		if rt := built[m]; rt != nil {
-			one.Unsupported, one.Extra = rt.Params.differences()
-			c.Built = append(c.Built, one)
+		covered := api.CoveredMethod{Method: method, Path: path}
+		if rt := implemented[m]; rt != nil {
+			covered.Unsupported, covered.Extra = rt.Params.differences()
+			c.Built = append(c.Built, covered)
 		} else {
-			c.Missing = append(c.Missing, one)
+			c.Missing = append(c.Missing, covered)
 		}
 	}
 	return c
@@ -40,17 +40,17 @@ func coverage(all *schema.API, routes []Route) api.Coverage {
 func (sp Spec) differences() (unsupported, more []string) {
 	for _, p := range sp.Method.Params {
 		// The first key of a numbered family represents all of them.
-		if own, ok := sp.find(strings.Replace(p.Name, "[n]", "0", 1)); !ok || own.unsupported {
+		if sauhParam, ok := sp.find(strings.Replace(p.Name, "[n]", "0", 1)); !ok || sauhParam.unsupported {
 			unsupported = append(unsupported, p.Name)
 		}
 	}
-	own := map[string]bool{}
+	sauhOnly := map[string]bool{}
 	for _, p := range sp.Params {
 		if sp.Method.Param(p.Name) == nil {
-			own[p.Name] = true
+			sauhOnly[p.Name] = true
 		}
 	}
-	return unsupported, slices.Sorted(maps.Keys(own))
+	return unsupported, slices.Sorted(maps.Keys(sauhOnly))
 }
 
 // notImplemented starts with Proxmox VE's message, and names the method if Proxmox VE has it.

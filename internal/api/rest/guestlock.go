@@ -60,8 +60,8 @@ func WaitForGuestLock(rt Route, locks api.GuestLocks) Route {
 	return rt
 }
 
-// blockingOperation returns the operation that may have caused err, or nil. before and after held the guest's lock
-// before and after the request.
+// blockingOperation returns the operation that may have caused err, or nil. The parameters before and after are the
+// operations that held the guest's lock before and after the request.
 func blockingOperation(err error, before, after *api.GuestOperation) *api.GuestOperation {
 	if errors.As(err, new(api.AppliedError)) {
 		return nil

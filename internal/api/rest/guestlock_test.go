@@ -69,7 +69,7 @@ func TestARequestWaitsForTheOperationOnItsGuest(t *testing.T) {
 					return nil, &api.GuestBusyError{VMID: 100, GuestOperation: *op}
 				}
 			}), locks)
-			began := time.Now() // the bubble's clock
+			began := time.Now() // synctest's fake clock
 			_, err := rt.do(t.Context(), &Call{Args: Args{"vmid": "100"}, server: &Server{}})
 			if waited := time.Since(began); waited != tt.waits {
 				t.Errorf("%s: waited %s, want %s", tt.name, waited, tt.waits)

@@ -43,7 +43,7 @@ func (t *Limiter) acquireWithin(ctx context.Context, id string, timeout time.Dur
 	if owner, _, isToken := access.SplitToken(id); isToken {
 		id = owner
 	}
-	own, _ := t.perUser.LoadOrStore(id, make(chan struct{}, maxLargePerUser))
+	userSlots, _ := t.perUser.LoadOrStore(id, make(chan struct{}, maxLargePerUser))
 	expired := time.After(timeout)
 	var taken []chan struct{}
 	release = func() {
@@ -51,7 +51,7 @@ func (t *Limiter) acquireWithin(ctx context.Context, id string, timeout time.Dur
 			<-sem
 		}
 	}
-	for _, sem := range []chan struct{}{own.(chan struct{}), t.all} {
+	for _, sem := range []chan struct{}{userSlots.(chan struct{}), t.all} {
 		select {
 		case sem <- struct{}{}:
 			taken = append(taken, sem)

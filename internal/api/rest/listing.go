@@ -41,8 +41,8 @@ type Listing struct {
 
 // NewListing returns a response made of rows. Its plain and compressed forms are each built on first use.
 func NewListing(rows []*Fragment) *Listing {
-	l := &Listing{fragments: []*Fragment{stored(`{"data":[`)}}
-	comma := stored(",")
+	l := &Listing{fragments: []*Fragment{storedBlock(`{"data":[`)}}
+	comma := storedBlock(",")
 	for _, t := range rows {
 		if len(t.Plain) == 0 {
 			continue
@@ -52,7 +52,7 @@ func NewListing(rows []*Fragment) *Listing {
 		}
 		l.fragments = append(l.fragments, t)
 	}
-	l.fragments = append(l.fragments, stored("]}"))
+	l.fragments = append(l.fragments, storedBlock("]}"))
 	for _, t := range l.fragments {
 		l.length += len(t.Plain)
 	}
@@ -60,8 +60,8 @@ func NewListing(rows []*Fragment) *Listing {
 	return l
 }
 
-// stored wraps a short text in an uncompressed deflate block (RFC 1951, 3.2.4).
-func stored(s string) *Fragment {
+// storedBlock wraps a short text in an uncompressed deflate block (RFC 1951, 3.2.4).
+func storedBlock(s string) *Fragment {
 	return &Fragment{[]byte(s), append([]byte{0, byte(len(s)), 0, ^byte(len(s)), 0xff}, s...)}
 }
 

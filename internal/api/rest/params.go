@@ -320,10 +320,10 @@ func (sp Spec) Check(a Args) map[string]string {
 		if known != nil {
 			sp.checkSchema(known, name, a, errs)
 		}
-		p, built := sp.find(name)
+		p, implemented := sp.find(name)
 		switch {
 		case errs[name] != "":
-		case built:
+		case implemented:
 			set(errs, name, p.check(value))
 		case known == nil:
 			errs[name] = "property is not defined in schema and the schema does not allow additional properties"
@@ -434,21 +434,21 @@ func (p Param) checkText(value string) string {
 	return fmt.Sprintf("value '%s' does not have a value in the enumeration '%s'", value, strings.Join(p.enum, ", "))
 }
 
-// Settings returns a copy of a without the named parameters.
-func Settings(a Args, not ...string) map[string]string {
+// Settings returns a copy of a without the parameters in exclude.
+func Settings(a Args, exclude ...string) map[string]string {
 	out := map[string]string{}
 	maps.Copy(out, a)
-	for _, k := range not {
+	for _, k := range exclude {
 		delete(out, k)
 	}
 	return out
 }
 
-// ParseEdit reads the changes of a PUT request to a configuration section. Only the given keys can be deleted; not
+// ParseEdit reads the changes of a PUT request to a configuration section. Only the given keys can be deleted; exclude
 // names parameters that are not settings.
-func ParseEdit(a Args, keys []string, not ...string) (api.Edit, error) {
+func ParseEdit(a Args, keys []string, exclude ...string) (api.Edit, error) {
 	e := api.Edit{
-		Set:    Settings(a, append([]string{"delete", "digest"}, not...)...),
+		Set:    Settings(a, append([]string{"delete", "digest"}, exclude...)...),
 		Delete: pveconf.SplitList(a["delete"]), Digest: a["digest"],
 	}
 	for _, key := range e.Delete {

@@ -26,12 +26,12 @@ type Permission struct {
 	noToken bool
 }
 
-// permissionOf returns Proxmox VE's permission check for a method, unless own overrides it. m is nil for Sauh's own
+// permissionOf returns override or, if that is nil, Proxmox VE's permission check for a method. m is nil for Sauh's own
 // routes.
-func permissionOf(m *schema.Method, own access.Check) Permission {
-	p := Permission{Check: own, noToken: m != nil && m.NoToken}
+func permissionOf(m *schema.Method, override access.Check) Permission {
+	p := Permission{Check: override, noToken: m != nil && m.NoToken}
 	switch {
-	case own != nil:
+	case override != nil:
 	case m == nil:
 		p.Check = access.RootOnly{}
 	default:
@@ -57,7 +57,7 @@ func (rt *Route) allow(c *Call) error {
 	}
 	params := maps.Clone(c.Args)
 	if _, onNode := params["node"]; onNode {
-		params["node"] = c.Node // the request may have said localhost
+		params["node"] = c.Node // the request may have named localhost
 	}
 	if err := access.Allow(check, c.Caller, params); err != nil || rt.Condition == nil || c.Caller.ID() == access.Root {
 		return err
@@ -65,8 +65,8 @@ func (rt *Route) allow(c *Call) error {
 	return rt.Condition(c)
 }
 
-// noConfig returns the message by which clients recognize a missing guest.
-func noConfig(c *Call) error {
+// guestNotFound returns the error message by which clients recognize a missing guest.
+func guestNotFound(c *Call) error {
 	return NotFoundf("Configuration file '%s' does not exist", c.Kind.ConfigPath(c.Node, c.Args.VMID()))
 }
 
@@ -80,13 +80,13 @@ func NewOwnerCheck(guests api.Guests, peers api.Peers) OwnerCheck {
 		id := c.Args.VMID()
 		owner, err := guests.Owner(ctx, id)
 		if errors.Is(err, model.ErrNotFound) {
-			return id, noConfig(c)
+			return id, guestNotFound(c)
 		}
 		if err != nil {
 			return id, err
 		}
 		if peers != nil && owner != peers.LocalNode() || c.Kind != "" && c.Kind != guests.Kind(id) {
-			return id, noConfig(c)
+			return id, guestNotFound(c)
 		}
 		return id, nil
 	}

@@ -36,11 +36,12 @@ type Config struct {
 	// Access and Peers are nil on a node that is not a cluster member.
 	Access api.Access
 	Peers  api.Peers
-	// Networks tells VNets from bridges. It may be nil.
+	// Networks distinguishes VNets from bridges. It may be nil.
 	Networks api.GuestNetworks
 	// CheckOwner is used by [Index] for paths below a guest.
 	CheckOwner OwnerCheck
-	// Cluster tells whether an unreachable node is known to be offline, and the name of a node that is not a member.
+	// Cluster reports whether an unreachable node is known to be offline, and this node's name while it is not a
+	// member.
 	Cluster api.Cluster
 	// ReadOnly returns the reason why changes are refused, or nil. It may be nil.
 	ReadOnly func() error
@@ -118,7 +119,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			s.cfg.Peers.Handler().ServeHTTP(w, r)
 			return
 		}
-		if path[1] == "standing" { // the caller would take 401 for an older release without this path
+		if path[1] == "standing" { // a peer would mistake a 401 for an older release that lacks this path
 			s.fail(w, r, Errorf(http.StatusServiceUnavailable, "this node is not ready"))
 			return
 		}
@@ -129,7 +130,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// isJoinPath reports whether nodes that are not members may call path.
+// isJoinPath reports whether nodes that are not members may call path: to join, to ask whether they are still a member
+// ("standing"), or whether the cluster was recovered without them ("generation").
 func isJoinPath(path []string) bool {
 	return len(path) == 2 && path[0] == "sauh" &&
 		(path[1] == "join" || path[1] == "standing" || path[1] == "generation")
@@ -337,10 +339,10 @@ func (s *Server) failFor(w http.ResponseWriter, r *http.Request, caller *access.
 // so the connection is hijacked, written directly and closed. If it cannot be hijacked (HTTP/2, test recorders), the
 // standard phrase is used. The client may keep sending for drainLimit.
 func writeError(w http.ResponseWriter, r *http.Request, e *Error, drainLimit time.Duration) {
-	// Closing a connection with unread data resets it, and the reset can overtake the response.
-	// unsupported by test recorders
+	// Read the rest of the body first: closing a connection with unread data resets it, and the reset can overtake the
+	// response. Test recorders do not support deadlines.
 	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(errorWriteTimeout))
-	// then send the error first: the client may be waiting for it
+	// If the body is too large to read, send the error first, because the client may be waiting for it.
 	unread := r.ContentLength > MaxBody
 	if !unread {
 		_, err := io.CopyN(io.Discard, unwrapBody(r.Body), MaxBody)

@@ -9,20 +9,20 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// AwaitTask waits for a task for the number of seconds in the parameter named delay. It returns nil if the task
-// succeeded, an error prefixed with failed if it failed, and otherwise the task's ID.
-func AwaitTask(ctx context.Context, tasks api.Tasks, c *Call, upid, delay, failed string) (any, error) {
-	if !c.Args.Has(delay) {
+// AwaitTask waits for a task for the number of seconds in the parameter named delayParam. It returns nil if the task
+// succeeded, an error that starts with errorPrefix if it failed, and otherwise the task's ID.
+func AwaitTask(ctx context.Context, tasks api.Tasks, c *Call, upid, delayParam, errorPrefix string) (any, error) {
+	if !c.Args.Has(delayParam) {
 		return upid, nil
 	}
-	waitCtx, cancel := context.WithTimeout(ctx, time.Duration(c.Args.Int(delay, 1))*time.Second)
+	waitCtx, cancel := context.WithTimeout(ctx, time.Duration(c.Args.Int(delayParam, 1))*time.Second)
 	defer cancel()
 	t, err := pollTask(waitCtx, tasks, upid)
 	switch {
 	case err != nil || t.End == 0:
 		return upid, nil //nolint:nilerr // the task continues, and the client can look it up
 	case model.TaskFailed(t.ExitStatus):
-		return nil, Errorf(http.StatusInternalServerError, "%s%s", failed, t.ExitStatus)
+		return nil, Errorf(http.StatusInternalServerError, "%s%s", errorPrefix, t.ExitStatus)
 	}
 	return nil, nil
 }

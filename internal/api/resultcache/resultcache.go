@@ -51,8 +51,8 @@ func (a *Cache[T]) Get(ctx context.Context, valid func(T) bool, query func(conte
 			a.mu.Unlock()
 			return last, nil
 		}
-		next, mine := a.next, a.next == nil
-		if mine {
+		next, startsQuery := a.next, a.next == nil
+		if startsQuery {
 			next = &flight[T]{done: make(chan struct{})}
 			a.next = next
 			delay := time.Duration(0)
@@ -70,7 +70,7 @@ func (a *Cache[T]) Get(ctx context.Context, valid func(T) bool, query func(conte
 		case <-ctx.Done():
 			return last, ctx.Err()
 		}
-		if next.err != nil || mine || valid(next.result) {
+		if next.err != nil || startsQuery || valid(next.result) {
 			return next.result, next.err
 		}
 	}

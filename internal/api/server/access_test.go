@@ -26,7 +26,7 @@ import (
 const tokenSecret = "00000000-0000-4000-8000-000000000000"
 
 // newAuthServer returns a TLS server that requires authentication, its node with these lines in user.cfg, and its log.
-// The node only plans changes to guests.
+// The node authorizes changes to guests, but does not carry them out.
 func newAuthServer(t *testing.T, lines string) (*httptest.Server, *demotest.Node, *strings.Builder) {
 	t.Helper()
 	n, log := demotest.New(t), &strings.Builder{}
@@ -452,7 +452,7 @@ func TestPoolAdminCreatesGuestsInPool(t *testing.T) {
 		{" vmid=200&pool=mine&cores=2&scsi0=nas:1&net0=virtio,bridge=vmbr0", "200 OK"},
 		{" vmid=201&pool=theirs", "403 Permission check failed"},
 		{" vmid=250&pool=theirs", "403 Permission check failed (/pool/theirs, VM.Allocate|Pool.Allocate)"},
-		// an earlier guest's
+		// the volume of an earlier guest with this ID
 		{
 			" vmid=202&pool=mine&scsi0=nas:202/vm-202-disk-0.raw",
 			"403 Permission check failed (/vms/202, VM.Config.Disk)",

@@ -6,8 +6,9 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// Backend is the agent as the server sees it. It has one field per role, so that a test fakes only what it needs. The
-// roles that only a cluster member has are grouped by domain.
+// Backend is the agent (the per-node daemon) as the server sees it. It has one field per role, an interface for one
+// area of its work, so that a test fakes only what it needs. The roles that only a cluster member has are grouped by
+// domain.
 type Backend struct {
 	Cluster  api.Cluster
 	Recovery api.Recovery
@@ -136,7 +137,7 @@ type ClusterRoles struct {
 	Peers          api.Peers
 	Events         api.Events
 	Measurements   api.Measurements
-	Notifications  api.Notifications // also reports failing targets to doctor
+	Notifications  api.Notifications // also reports failing targets to `sauh doctor`
 	ClusterAddress api.ClusterAddress
 	ACME           api.ACME
 	Updates        api.ClusterUpdates

@@ -18,16 +18,16 @@ const (
 	backupOf100 = nasContent + "/nas:backup/" + demotest.MiddleOf100
 )
 
-// newBackupBench is a bench on a node with backups, and with a disk of guest 100.
-func newBackupBench(t *testing.T) (*bench, *demotest.Node) {
+// newBackupFixture returns a permissionFixture on a node with backups, and with a disk of guest 100.
+func newBackupFixture(t *testing.T) (*permissionFixture, *demotest.Node) {
 	n := demotest.New(t)
 	n.AddBackups()
 	n.AddFile("nas/images/100/vm-100-disk-0.raw", 1<<20)
-	return newBench(n.Backend, n.Fingerprint), n
+	return newPermissionFixture(n.Backend, n.Fingerprint), n
 }
 
 func TestBackupAccessNeedsStorageOrGuestPrivileges(t *testing.T) {
-	b, n := newBackupBench(t)
+	b, n := newBackupFixture(t)
 	const space, guest = "/storage/nas:Datastore.AllocateSpace", "/vms/100:VM.Backup"
 	const allocate, audit = "/storage/nas:Datastore.Allocate", "/storage/nas:Datastore.Audit"
 	for _, line := range []string{
@@ -59,7 +59,7 @@ func TestBackupAccessNeedsStorageOrGuestPrivileges(t *testing.T) {
 }
 
 func TestConfigurationBackupsAreOnlyForRoot(t *testing.T) {
-	b, n := newBackupBench(t)
+	b, n := newBackupFixture(t)
 	b.grant(t, []string{""})
 	const config = nasContent + "/nas:backup/" + demotest.ClusterBackup
 	for _, line := range []string{
@@ -80,7 +80,7 @@ func TestConfigurationBackupsAreOnlyForRoot(t *testing.T) {
 	}
 }
 
-// anyStorage accepts each storage, where a node would connect to the repository.
+// anyStorage accepts every storage configuration, whereas a real node would connect to the repository.
 type anyStorage struct{ api.Storages }
 
 func (anyStorage) AddStorage(context.Context, string, map[string]string) error    { return nil }
@@ -89,7 +89,7 @@ func (anyStorage) ChangeStorage(context.Context, string, api.StorageChange) erro
 func TestRepositoryLocationsAreOnlyForRoot(t *testing.T) {
 	n := demotest.New(t)
 	n.Backend.Storages = anyStorage{n.Backend.Storages}
-	b := newBench(n.Backend, n.Fingerprint)
+	b := newPermissionFixture(n.Backend, n.Fingerprint)
 	b.grant(t, []string{""})
 	for _, line := range []string{
 		"POST /storage storage=vault&type=kopia&backend=s3",
@@ -107,7 +107,7 @@ func (unresponsiveEngine) List(context.Context, backup.Location) ([]backup.Info,
 }
 
 func TestFailingBackupsDoNotHideOtherContent(t *testing.T) {
-	b, n := newBackupBench(t)
+	b, n := newBackupFixture(t)
 	b.grant(t, nil)
 	n.Member.BackupEngine = unresponsiveEngine{}
 	got := sendAs(b.srv, access.Root, "GET", nasContent, "")

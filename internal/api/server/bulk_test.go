@@ -232,7 +232,7 @@ func TestABulkActionReachesOtherNodesAsTheCallingUser(t *testing.T) {
 	}
 }
 
-// reportedAddresses has an address of guest 100 that only its agent knows.
+// reportedAddresses has an address of guest 100 that only its guest agent knows.
 type reportedAddresses struct{}
 
 func (reportedAddresses) GuestAddresses(context.Context) []api.GuestAddresses {

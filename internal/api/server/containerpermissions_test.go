@@ -27,27 +27,27 @@ const (
 	bindMount  = "mp0=/srv,mp=/data"
 )
 
-// containerBench is one server with container 200, a plain container 201 and a privileged one, 202.
-type containerBench struct {
-	*bench
+// containerFixture is a permissionFixture with container 200, an unprivileged container 201 and a privileged one, 202.
+type containerFixture struct {
+	*permissionFixture
 	n *demotest.Node
 }
 
-// bench is a server whose user joe@pve has the privileges that a test grants.
-type bench struct {
+// permissionFixture is a server whose user joe@pve has the privileges that a test grants.
+type permissionFixture struct {
 	srv http.Handler
 	db  *access.Database
 	// changes returns a value that differs after each change.
 	changes func() string
 }
 
-func newBench(backend server.Backend, changes func() string) *bench {
+func newPermissionFixture(backend server.Backend, changes func() string) *permissionFixture {
 	db := &access.Database{}
 	backend.Access = readOnlyAccess{backend.Access, db}
-	return &bench{srv: server.New(backend, server.Options{}), db: db, changes: changes}
+	return &permissionFixture{srv: server.New(backend, server.Options{}), db: db, changes: changes}
 }
 
-func newContainerBench(t *testing.T) *containerBench {
+func newContainerFixture(t *testing.T) *containerFixture {
 	n := demotest.New(t)
 	n.BootContainer()
 	n.PlanOnly = true
@@ -55,12 +55,12 @@ func newContainerBench(t *testing.T) *containerBench {
 	n.Put(model.CT.ConfigKey("n1", 202), "unprivileged: 0\n")
 	testutil.Must(t,
 		n.Backend.Containers.Push(t.Context(), 200, api.ContainerFile{Path: "/a"}, strings.NewReader("text")))
-	return &containerBench{newBench(n.Backend, n.Fingerprint), n}
+	return &containerFixture{newPermissionFixture(n.Backend, n.Fingerprint), n}
 }
 
 // configure resets container 200 and adds settings, separated by spaces: KEY=VALUE, pending:KEY=VALUE (an empty value
 // is a pending deletion), or snapshot:KEY=VALUE for its snapshot only.
-func (b *containerBench) configure(settings string) {
+func (b *containerFixture) configure(settings string) {
 	sections := map[string]string{"": demotest.ContainerConfig, "snapshot": demotest.ContainerConfig}
 	for setting := range strings.FieldsSeq(settings) {
 		key, value, _ := strings.Cut(setting, "=")
@@ -79,7 +79,7 @@ func (b *containerBench) configure(settings string) {
 }
 
 // grant gives joe@pve exactly these privileges, each written as PATH:PRIVILEGE, or all for "".
-func (b *bench) grant(t *testing.T, grants []string) {
+func (b *permissionFixture) grant(t *testing.T, grants []string) {
 	t.Helper()
 	lines := "user:joe@pve:1:\n"
 	for i, grant := range grants {
@@ -97,7 +97,7 @@ func (b *bench) grant(t *testing.T, grants []string) {
 }
 
 // want sends "METHOD PATH FORM". A request must succeed, or be forbidden with the refusal and change nothing.
-func (b *bench) want(t *testing.T, user, line, refusal, context string) {
+func (b *permissionFixture) want(t *testing.T, user, line, refusal, context string) {
 	t.Helper()
 	method, rest, _ := strings.Cut(line, " ")
 	path, form, _ := strings.Cut(rest, " ")
@@ -118,7 +118,7 @@ func TestContainerRequestsNeedEachOfTheirPrivileges(t *testing.T) {
 		disk    = "/vms/200:VM.Config.Disk"
 		bridge  = "/sdn/zones/localnetwork/vmbr0"
 	)
-	b := newContainerBench(t)
+	b := newContainerFixture(t)
 	for line, needs := range map[string]string{
 		createCT + "password=secret":      create + "/storage/local:Datastore.AllocateSpace",
 		createCT + "storage=nas":          create + space,
@@ -171,7 +171,7 @@ func TestOnlyRootCanGiveContainerHostAccess(t *testing.T) {
 		features     = "features other than nesting"
 		volume       = "mp0=nas:200/vm-200-disk-1.raw,mp=/data"
 	)
-	b := newContainerBench(t)
+	b := newContainerFixture(t)
 	b.grant(t, []string{""})
 	for _, c := range []struct{ has, line, refusal string }{
 		{"", createCT + "unprivileged=1&features=nesting=1,keyctl=0", ""},

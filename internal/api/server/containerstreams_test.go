@@ -25,7 +25,7 @@ import (
 
 // containerOnN2 returns two nodes and a client of n1, whose user has a role on all guests and storages. n2 has
 // container 200.
-func containerOnN2(t *testing.T, role string, opts server.Options) (*consoles, *client.Client) {
+func containerOnN2(t *testing.T, role string, opts server.Options) (*consoleFixture, *client.Client) {
 	t.Helper()
 	c := openConsoles(t, opts)
 	c.n2.BootContainer()
@@ -37,15 +37,15 @@ func containerOnN2(t *testing.T, role string, opts server.Options) (*consoles, *
 }
 
 // setRole changes eve's role.
-func (c *consoles) setRole(role string) {
+func (c *consoleFixture) setRole(role string) {
 	config, _ := access.Parse([]byte(consoleUsers + "acl:1:/:eve@pve:" + role + ":\n"))
 	c.n1.ChangeUsers(func(b *access.Database) { b.ACL = config.ACL })
 }
 
-// signal is a writer that reports its first write.
-type signal func()
+// writeNotifier is a writer that reports its first write.
+type writeNotifier func()
 
-func (s signal) Write(p []byte) (int, error) {
+func (s writeNotifier) Write(p []byte) (int, error) {
 	s()
 	return len(p), nil
 }
@@ -119,7 +119,7 @@ func TestExecWithUnreadStdinEndsOnDisconnectOrRevocation(t *testing.T) {
 	for _, revoke := range []bool{false, true} {
 		c, api1 := containerOnN2(t, "PVEVMAdmin", server.ConsoleCheckInterval(20*time.Millisecond))
 		ctx, cancel := context.WithCancel(t.Context())
-		end, want := signal(cancel), "context canceled"
+		end, want := writeNotifier(cancel), "context canceled"
 		if revoke {
 			end, want = func() { c.setRole("PVEVMUser") }, "the node ended the command: Permission check failed"
 		}

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/api/server/ha"
 )
 
-// Examine checks the whole cluster as GET /sauh/doctor does, for a member's own use.
+// Examine runs the health checks of GET /sauh/doctor on the whole cluster, for callers inside this node's daemon.
 func Examine(ctx context.Context, b Backend) (api.Examination, error) {
 	return newDoctor(b).Examine(ctx, "")
 }

@@ -42,7 +42,7 @@ func TestFileRestoreEndpoints(t *testing.T) {
 }
 
 func TestFileRestoreNeedsStorageOrGuestPrivileges(t *testing.T) {
-	b, _ := newBackupBench(t)
+	b, _ := newBackupFixture(t)
 	const space, guest = "/storage/nas:Datastore.AllocateSpace", "/vms/100:VM.Backup"
 	for _, action := range []string{"list", "download"} {
 		for grants, refusal := range map[string]string{
@@ -56,7 +56,7 @@ func TestFileRestoreNeedsStorageOrGuestPrivileges(t *testing.T) {
 }
 
 func TestSlowListingRequestsARetry(t *testing.T) {
-	b, n := newBackupBench(t)
+	b, n := newBackupFixture(t)
 	b.grant(t, nil)
 	n.Fail("BackupFiles.List", context.DeadlineExceeded)
 	got := sendAs(b.srv, access.Root, "GET", fileRestore("n1", "list", archiveOf100, "/"), "")

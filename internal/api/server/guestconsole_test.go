@@ -24,9 +24,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// consoles has two nodes: n1, which clients connect to, and n2, which has guest 102 and trusts n1's certificate. joe
-// and his token may open consoles.
-type consoles struct {
+// consoleFixture has two nodes: n1, which clients connect to, and n2, which has guest 102 and trusts n1's certificate.
+// joe and his token may open consoles.
+type consoleFixture struct {
 	t      *testing.T
 	front  *httptest.Server
 	n1, n2 *demotest.Node
@@ -45,17 +45,17 @@ const consoleUsers = joe + "user:eve@pve:1:\ntoken:eve@pve!all:0:0:\nacl:1:/vms/
 	"user:max@pve:1:\ntoken:max@pve!all:0:0:\nacl:1:/vms/102:max@pve:PVEAuditor:\n" +
 	"user:sam@pve:1:\ntoken:sam@pve!all:0:0:\nacl:1:/nodes/n2:sam@pve:PVESysAdmin:\n"
 
-func openConsoles(t *testing.T, opts server.Options) *consoles {
+func openConsoles(t *testing.T, opts server.Options) *consoleFixture {
 	t.Helper()
 	front, n1, _ := newAuthServer(t, consoleUsers)
-	c := &consoles{t: t, front: front, n1: n1, log: make(logLines, 100)}
+	c := &consoleFixture{t: t, front: front, n1: n1, log: make(logLines, 100)}
 	opts.Logger = slog.New(slog.NewTextHandler(c.log, nil))
 	c.n2 = n1.StartMember("n2", opts)
 	return c
 }
 
 // bootConsoles also starts guest 102, with a SPICE display.
-func bootConsoles(t *testing.T, opts server.Options) *consoles {
+func bootConsoles(t *testing.T, opts server.Options) *consoleFixture {
 	t.Helper()
 	c := openConsoles(t, opts)
 	c.n2.Put(model.GuestConfigKey("n2", 102), "name: mail\nserial0: socket\nserial1: socket\nvga: qxl\n")
@@ -66,7 +66,7 @@ func bootConsoles(t *testing.T, opts server.Options) *consoles {
 func as(user string) string { return "Authorization: PVEAPIToken=" + user + "@pve!all=" + tokenSecret }
 
 // proxy requests a ticket: POST …/<what>.
-func (c *consoles) proxy(what string, headers ...string) map[string]any {
+func (c *consoleFixture) proxy(what string, headers ...string) map[string]any {
 	c.t.Helper()
 	r := doRequest(c.t, c.front, "POST /nodes/n2/qemu/102/"+what, headers...)
 	if r.status != "200 OK" {
@@ -80,7 +80,7 @@ func address(guest string, of map[string]any) string {
 		url.QueryEscape(of["ticket"].(string))
 }
 
-func (c *consoles) dial(path string, headers ...string) (*websocket.Conn, string) {
+func (c *consoleFixture) dial(path string, headers ...string) (*websocket.Conn, string) {
 	c.t.Helper()
 	h := http.Header{}
 	for _, line := range headers {
@@ -294,17 +294,17 @@ func TestConsoleRequiresPrivilegeAndTicket(t *testing.T) {
 	}
 }
 
-// frozen guests accept connections and never send anything.
-type frozen struct{ api.Guests }
+// frozenGuests accept console connections and never send anything.
+type frozenGuests struct{ api.Guests }
 
-func (frozen) Console(context.Context, model.VMID, string) (io.ReadWriteCloser, error) {
+func (frozenGuests) Console(context.Context, model.VMID, string) (io.ReadWriteCloser, error) {
 	near, _ := net.Pipe()
 	return near, nil
 }
 
 func TestUnresponsiveDisplayTimesOut(t *testing.T) {
 	b := demotest.New(t).Backend
-	b.Guests = frozen{b.Guests}
+	b.Guests = frozenGuests{b.Guests}
 	srv := httptest.NewServer(server.New(b, server.Options{
 		Local: func(*http.Request) bool { return true }, StreamTimeout: 10 * time.Millisecond,
 	}))

@@ -21,7 +21,8 @@ GET /sauh/ha/what-if?nodes=n9&maintenance=1
 `)
 }
 
-// failoverHistory is a failover by a fence device with each kind of recovery, after one by the lease.
+// failoverHistory returns a failover after lease expiry, and a later one by a fence device that has each kind of
+// recovery.
 func failoverHistory() []api.HAFailover {
 	const at = demotest.Start * 1000
 	return []api.HAFailover{

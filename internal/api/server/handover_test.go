@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func (w *tenants) refused(user, line, reason string) {
+func (w *tenantFixture) refused(user, line, reason string) {
 	w.t.Helper()
 	if r := w.send(user, line); r.Code == http.StatusOK || !strings.Contains(r.Body.String(), reason) {
 		w.t.Errorf("%s, %s: got %d %s, want %q", user, line, r.Code, r.Body, reason)

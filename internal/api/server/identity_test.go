@@ -131,7 +131,7 @@ func TestAGuestInheritsNoBackupsWithItsID(t *testing.T) {
 
 func TestRecreatedUserInheritsNothing(t *testing.T) {
 	p := newPoolUsers(t)
-	for range 2 { // the first ann is one of an earlier release
+	for range 2 { // the first ann stands for a user created by an earlier release
 		p.must(annID, "POST /nodes/n1/qemu vmid=200&pool=a")
 		p.backUp(annID, "a")
 		p.must(annID, "DELETE /nodes/n1/qemu/200")

@@ -37,7 +37,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// Tenant A's objects carry the marker, which B never sends. The IDs are long, so that no other number resembles them.
+// Tenant A's objects carry the marker, a string that tenant B never sends, so that finding it in a response to B proves
+// a leak. The IDs are long, so that no other number resembles them.
 const (
 	marker                = "markerofa"
 	userA, poolA, netA    = "lovelace@pve", "class/lovelace", "class2"
@@ -50,31 +51,31 @@ const (
 // TestTenantIsolation has B send requests to every route of the table. Their parameters come from the route's
 // declaration, so a new route needs no change here.
 func TestTenantIsolation(t *testing.T) {
-	for name, prepare := range map[string]func(*tenants){
-		"the guest exists": func(w *tenants) {
+	for name, prepare := range map[string]func(*tenantFixture){
+		"the guest exists": func(w *tenantFixture) {
 			w.createVM(userA, poolA, vmA)
 			w.mark()
 		},
-		"the guest was destroyed": func(w *tenants) {
+		"the guest was destroyed": func(w *tenantFixture) {
 			w.createVM(userA, poolA, vmA)
 			w.mark()
 			w.must(userA, "DELETE /nodes/n1/qemu/"+vmA)
 		},
-		"the guest was handed over by the other": func(w *tenants) {
+		"the guest was handed over by the other": func(w *tenantFixture) {
 			w.createVM(userB, poolB, vmA)
 			w.send(userB, "PUT /access/acl path=/vms/"+vmA+" roles=PVEVMAdmin users="+userB) // it may be refused
 			w.must(access.Root, "PUT /pools allow-move=1 poolid="+poolA+" vms="+vmA)
 			w.mark()
 			w.known = append(w.known, vmA)
 		},
-		"a guest was handed over to the other": func(w *tenants) {
+		"a guest was handed over to the other": func(w *tenantFixture) {
 			w.createVM(userA, poolA, vmA)
 			w.mark()
 			w.createOwnVM(formerVM)
 			w.must(access.Root, "PUT /pools allow-move=1 poolid="+poolB+" vms="+formerVM)
 			w.guest, w.known = formerVM, append(w.known, netA) // B finds that name in the snapshot
 		},
-		"the other has reused the guest's ID": func(w *tenants) {
+		"the other has reused the guest's ID": func(w *tenantFixture) {
 			w.createVM(userA, poolA, vmA)
 			w.mark()
 			w.must(userA, "DELETE /nodes/n1/qemu/"+vmA)
@@ -96,12 +97,13 @@ func TestTenantIsolation(t *testing.T) {
 	}
 }
 
-// tenants is a node with the self-service pools of A and B. They have a network each, and share one and a storage.
-type tenants struct {
+// tenantFixture is a node on which the tenants A and B each have a pool and a network. They share another network and a
+// storage.
+type tenantFixture struct {
 	*demotest.Node
 	t   *testing.T
 	api http.Handler
-	// guest is the VM of its own that B sends requests for.
+	// guest is the VM of B's that B's requests address.
 	guest string
 	// names are what B sends to address A's objects.
 	names []string
@@ -110,7 +112,7 @@ type tenants struct {
 	state          map[string]string
 }
 
-func newTenants(t *testing.T) *tenants {
+func newTenants(t *testing.T) *tenantFixture {
 	n := demotest.New(t)
 	n.NeedQEMU()
 	for _, key := range []string{model.GuestConfigKey("n2", 102), model.NodePrefix + "n2", model.NodePrefix + "n3"} {
@@ -122,7 +124,7 @@ func newTenants(t *testing.T) *tenants {
 	proxy := httptest.NewServer(http.NotFoundHandler()) // downloads end here
 	t.Cleanup(proxy.Close)
 	n.Put(state.DatacenterKey, "http_proxy: "+proxy.URL+"\n")
-	w := &tenants{
+	w := &tenantFixture{
 		Node: n, t: t, api: server.New(n.Backend, server.Options{}), guest: vmB,
 		names: []string{
 			vmA, containerA, userA, poolA, netA, "/vms/" + vmA, "/pool/" + poolA, "vm:" + vmA, "first", "0",
@@ -140,7 +142,7 @@ func newTenants(t *testing.T) *tenants {
 }
 
 // send takes a line such as "PUT /pools poolid=class comment=x", and waits for the request's task.
-func (w *tenants) send(user, line string) *httptest.ResponseRecorder {
+func (w *tenantFixture) send(user, line string) *httptest.ResponseRecorder {
 	words, form := strings.Fields(line), url.Values{}
 	for _, word := range words[2:] {
 		name, value, _ := strings.Cut(word, "=")
@@ -150,8 +152,8 @@ func (w *tenants) send(user, line string) *httptest.ResponseRecorder {
 	return requestAs(w.t, w.api, user, words[0], words[1], form)
 }
 
-// must returns the last response.
-func (w *tenants) must(user string, lines ...string) (body string) {
+// must sends requests that have to succeed, and returns the last response.
+func (w *tenantFixture) must(user string, lines ...string) (body string) {
 	w.t.Helper()
 	for _, line := range lines {
 		r := w.send(user, line)
@@ -178,19 +180,19 @@ func taskIn(body string) string {
 
 // createVM uses a fixed MAC address, which determines the lease. With a random one, B could by chance get the address
 // that A has released, and rightly see it.
-func (w *tenants) createVM(user, pool, id string) {
+func (w *tenantFixture) createVM(user, pool, id string) {
 	mac := "BC:24:11:00:00:" + id[:2]
 	w.must(user, "POST /nodes/n1/qemu memory=64 net0=virtio="+mac+",bridge=shared vmid="+id+" pool="+pool)
 }
 
 // createOwnVM gives A a VM in its own network, with a forward, a snapshot and no marker.
-func (w *tenants) createOwnVM(id string) {
+func (w *tenantFixture) createOwnVM(id string) {
 	w.must(userA, "POST /nodes/n1/qemu memory=64 net0=virtio,bridge="+netA+" vmid="+id+" pool="+poolA,
 		"POST /sauh/sdn/forwards guest-port=22 vmid="+id, "POST /nodes/n1/qemu/"+id+"/snapshot snapname=first")
 }
 
 // checkNetworks looks for NICs, leases and forwards that a tenant's guests have in the other's network.
-func (w *tenants) checkNetworks(request string) {
+func (w *tenantFixture) checkNetworks(request string) {
 	w.t.Helper()
 	db, networks := testutil.Value(w.Backend.Access.AccessDB())(w.t), w.Member.GuestNetworks
 	for _, g := range state.GuestsIn(w.Member.Cache.Snapshot()) {
@@ -198,7 +200,8 @@ func (w *tenants) checkNetworks(request string) {
 		if other == "" || g.Err != nil {
 			continue
 		}
-		// as the agent's loop does; B may have configured a NIC that gets no address
+		// Assign the addresses, as the node's daemon does periodically. This can fail, because B may have configured a
+		// NIC that gets no address.
 		_ = networks.Ready(w.t.Context(), g.ID)
 		if slices.ContainsFunc(g.Config.Nets(), func(n pveconf.Net) bool { return n.Bridge == other }) ||
 			slices.ContainsFunc(networks.Leases(), func(l sdn.Lease) bool {
@@ -212,13 +215,13 @@ func (w *tenants) checkNetworks(request string) {
 	}
 }
 
-func (w *tenants) addContainer(pool, id, name string) {
+func (w *tenantFixture) addContainer(pool, id, name string) {
 	w.Put(model.CT.ConfigKey("n1", testutil.Value(model.ParseVMID(id))(w.t)), "hostname: "+name+"\nunprivileged: 1\n")
 	w.must(access.Root, "PUT /pools poolid="+pool+" vms="+id)
 }
 
-// mark puts the marker into all that A's VM can have.
-func (w *tenants) mark() {
+// mark puts the marker into every setting and object of A's VM.
+func (w *tenantFixture) mark() {
 	const vm, comment = " /nodes/n1/qemu/" + vmA, " comment=" + marker
 	w.must(userA, "PUT"+vm+"/config scsi0=nas:0.001,format=qcow2 net0=virtio="+macA+",bridge=shared"+
 		" net1=virtio,bridge="+netA+" name="+marker+" description="+marker+" tags="+marker+" ciuser="+marker)
@@ -250,7 +253,7 @@ func (w *tenants) mark() {
 }
 
 // stateOfA returns what A reads of its objects, and the records and files that have the marker.
-func (w *tenants) stateOfA() map[string]string {
+func (w *tenantFixture) stateOfA() map[string]string {
 	out := map[string]string{}
 	for _, path := range []string{
 		"/nodes/n1/storage/nas/content", "/sauh/sdn/forwards", "/sauh/sdn/networks", "/access/permissions", "/pools",
@@ -280,7 +283,7 @@ func (w *tenants) stateOfA() map[string]string {
 	return out
 }
 
-func (w *tenants) checkStateOfA(request string) {
+func (w *tenantFixture) checkStateOfA(request string) {
 	now := w.stateOfA()
 	if diff := gocmp.Diff(w.state, now); diff != "" {
 		w.t.Errorf("%s has changed or copied something of A's (-before +after):\n%s", request, diff)
@@ -289,12 +292,12 @@ func (w *tenants) checkStateOfA(request string) {
 }
 
 // resetGuests reverts a request's changes to B's guests, so that the next one meets no lock and no quota.
-func (w *tenants) resetGuests(before storecache.Snapshot) {
+func (w *tenantFixture) resetGuests(before storecache.Snapshot) {
 	now := w.Member.Cache.Snapshot()
 	for _, g := range state.GuestsIn(now) {
 		old, existed := before.Get(g.Key())
 		if kv, _ := now.Get(g.Key()); !existed {
-			w.Put(g.Key(), "memory: 64\n") // it may be protected
+			w.Put(g.Key(), "memory: 64\n") // clears the option protection
 			w.must(access.Root, "DELETE /nodes/n1/"+model.KindOfKey(g.Key()).Type()+"/"+g.ID.String())
 		} else if kv.ModRevision != old.ModRevision {
 			w.Put(g.Key(), string(old.Value))
@@ -303,13 +306,14 @@ func (w *tenants) resetGuests(before storecache.Snapshot) {
 }
 
 // sweep sends B's requests to all routes of each method. Long paths come first, so that a guest is destroyed last.
-func (w *tenants) sweep(methods ...string) {
+func (w *tenantFixture) sweep(methods ...string) {
 	routes := server.AllRoutes()
 	slices.SortStableFunc(routes, func(a, b rest.Route) int {
 		return cmp.Compare(strings.Count(b.Pattern(), "/"), strings.Count(a.Pattern(), "/"))
 	})
 	for _, method := range methods {
-		w.must(userB, "GET /nodes/n1/qemu/"+vmB+"/config") // or the refusals would prove nothing
+		// if B had no access at all, the refusals would prove nothing
+		w.must(userB, "GET /nodes/n1/qemu/"+vmB+"/config")
 		for _, rt := range routes {
 			if rt.Method == method {
 				w.try(rt)
@@ -319,7 +323,7 @@ func (w *tenants) sweep(methods ...string) {
 }
 
 // try sends a route's required parameters for each guest, and then each of A's names in each parameter that takes it.
-func (w *tenants) try(rt rest.Route) {
+func (w *tenantFixture) try(rt rest.Route) {
 	tried := map[string]bool{}
 	send := func(args rest.Args) (code int) {
 		key := fmt.Sprint(args)
@@ -404,7 +408,7 @@ func complete(rt rest.Route, args rest.Args, guest string) rest.Args {
 }
 
 // request sends one request as B, and checks the response, the log of its task and A's objects.
-func (w *tenants) request(rt rest.Route, args rest.Args) (code int) {
+func (w *tenantFixture) request(rt rest.Route, args rest.Args) (code int) {
 	form := url.Values{}
 	for name, value := range args {
 		form.Set(name, value)

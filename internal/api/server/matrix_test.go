@@ -42,7 +42,7 @@ type testUser struct {
 	privilege string
 }
 
-// concerns reports whether the route's checks name the privilege that sets p apart.
+// concerns reports whether the route's checks name p.privilege.
 func (p testUser) concerns(required server.Requirement) bool {
 	return strings.Contains(required.Schema, p.privilege) || slices.Contains(required.Own, p.privilege)
 }
@@ -199,7 +199,8 @@ func newMatrixNode(t *testing.T) *demotest.Node {
 	proxy := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(proxy.Close)
 	n.Put(state.DatacenterKey, "http_proxy: "+proxy.URL+"\n")
-	// A request without parameters would delete a missing file, which no cache learns of from a store in memory.
+	// A request without parameters would delete a missing file, and the in-memory test store would not notify the
+	// node's cache of that.
 	for _, key := range []string{state.ClusterFirewallKey, state.NodeFirewallKey("n1"), state.GuestFirewallKey(100)} {
 		n.Put(key, "[OPTIONS]\nenable: 0\n")
 	}

@@ -15,21 +15,21 @@ import (
 // twoSteps replaces each history by two steps, in the first of which nothing was measured.
 type twoSteps struct{ api.Measurements }
 
-func (twoSteps) NodeHistory(f rrd.Frame, greatest bool) []rrd.Row {
+func (twoSteps) NodeHistory(f rrd.Frame, useMax bool) []rrd.Row {
 	values := map[string]float64{"cpu": 0.1, "memtotal": 25_265_438_720}
-	if greatest {
+	if useMax {
 		values["cpu"] = 0.9
 	}
 	return []rrd.Row{{At: demotest.Start - 2*f.Step}, {At: demotest.Start - f.Step, Values: values}}
 }
 
-func (s twoSteps) GuestHistory(_ model.VMID, f rrd.Frame, greatest bool) []rrd.Row {
-	return s.NodeHistory(f, greatest)
+func (s twoSteps) GuestHistory(_ model.VMID, f rrd.Frame, useMax bool) []rrd.Row {
+	return s.NodeHistory(f, useMax)
 }
 
-func (s twoSteps) StorageHistory(name string, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
-	_, err := s.Measurements.StorageHistory(name, f, greatest)
-	return s.NodeHistory(f, greatest), err
+func (s twoSteps) StorageHistory(name string, f rrd.Frame, useMax bool) ([]rrd.Row, error) {
+	_, err := s.Measurements.StorageHistory(name, f, useMax)
+	return s.NodeHistory(f, useMax), err
 }
 
 func TestMeasurementEndpoints(t *testing.T) {

@@ -9,16 +9,16 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// packets takes the place of the kernel's log.
-type packets []firewall.LogEntry
+// fakeFirewallLog takes the place of the kernel's log.
+type fakeFirewallLog []firewall.LogEntry
 
-func (p packets) Packets(id model.VMID) ([]firewall.LogEntry, error) {
+func (p fakeFirewallLog) Packets(id model.VMID) ([]firewall.LogEntry, error) {
 	return firewall.EntriesOf(p, id), nil
 }
 
 func TestNodeFirewallAndLogEndpoints(t *testing.T) {
 	n := demotest.New(t)
-	n.Backend.FirewallLog = packets{
+	n.Backend.FirewallLog = fakeFirewallLog{
 		{Time: time.Unix(10, 0), VMID: 100, Text: "first of 100"},
 		{Time: time.Unix(20, 0), Text: "of the node"},
 		{Time: time.Unix(30, 0), VMID: 101, Text: "of 101"},

@@ -22,8 +22,8 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-// back is the redirect URL, at which a web interface would read the code and the state.
-const back = "http://localhost:8006/"
+// redirectURL is where a web interface would read the code and the state.
+const redirectURL = "http://localhost:8006/"
 
 // openIDEnv has a certified OpenID Connect provider and a node's API.
 type openIDEnv struct {
@@ -42,7 +42,7 @@ func newOpenIDEnv(t *testing.T) *openIDEnv {
 		handler.ServeHTTP(rw, r)
 	}))
 	t.Cleanup(w.provider.Close)
-	client := storage.WebClient("sauh", "of the cluster", back)
+	client := storage.WebClient("sauh", "of the cluster", redirectURL)
 	store := storage.NewStorageWithClients(storage.NewUserStore(w.provider.URL),
 		map[string]*storage.Client{"sauh": client})
 	handler = exampleop.SetupServer(w.provider.URL, store, nil, false, op.WithAllowInsecure(),
@@ -89,7 +89,7 @@ func (w *openIDEnv) send(path string, pairs ...string) (status int, data json.Ra
 // begin returns the provider URL to which the node redirects the browser.
 func (w *openIDEnv) begin() string {
 	w.t.Helper()
-	status, data := w.send("/access/openid/auth-url", "realm", "corp", "redirect-url", back)
+	status, data := w.send("/access/openid/auth-url", "realm", "corp", "redirect-url", redirectURL)
 	var to string
 	if err := json.Unmarshal(data, &to); status != http.StatusOK || err != nil {
 		w.t.Fatalf("auth-url: %d %s", status, data)
@@ -103,7 +103,7 @@ func (w *openIDEnv) browse(to string) url.Values {
 	jar, _ := cookiejar.New(nil)
 	var redirect url.Values
 	browser := &http.Client{Jar: jar, CheckRedirect: func(r *http.Request, _ []*http.Request) error {
-		if strings.HasPrefix(r.URL.String(), back) {
+		if strings.HasPrefix(r.URL.String(), redirectURL) {
 			redirect = r.URL.Query()
 			return http.ErrUseLastResponse
 		}
@@ -132,7 +132,7 @@ func (w *openIDEnv) browse(to string) url.Values {
 
 func (w *openIDEnv) login(redirect url.Values) (status int, user, ticket string) {
 	status, data := w.send("/access/openid/login", "code", redirect.Get("code"), "state", redirect.Get("state"),
-		"redirect-url", back)
+		"redirect-url", redirectURL)
 	var decoded struct{ Username, Ticket string }
 	_ = json.Unmarshal(data, &decoded)
 	return status, decoded.Username, decoded.Ticket
@@ -231,7 +231,7 @@ func TestAnOpenIDLoginIsBoundToTheClientThatBeganIt(t *testing.T) {
 			w.node = httptest.NewTLSServer(server.New(b, server.Options{}))
 			defer w.node.Close()
 			status, _ := w.send(c.route, "code", redirect.Get("code"), "state", redirect.Get("state"), "redirect-url",
-				back)
+				redirectURL)
 			if status != c.want {
 				t.Errorf("got status %d, want %d", status, c.want)
 			}

@@ -20,7 +20,7 @@ func needs(path string, privileges ...string) access.Check {
 	return access.Needs{Path: path, Privileges: privileges}
 }
 
-// inPool is for new guests: the privilege on the target pool counts as the privilege on the guest.
+// inPool accepts the privilege on a new guest, or on the pool that the guest is added to.
 func inPool(privilege string) access.Check {
 	return access.Needs{Path: "/pool/{pool}", Privileges: []string{privilege}, Param: "pool"}
 }
@@ -70,7 +70,8 @@ GET /sauh/nodes/{node}/ceph/place
 DELETE /sauh/nodes/{node}/ceph`
 
 // ownChecks returns the permission checks of Sauh's own routes, and of routes that the schema opens to all users
-// because Proxmox VE checks them in code. In the lists below, a trailing comment names any additional check.
+// because Proxmox VE checks them in code. In the lists below, a trailing comment "and X" names a check that is applied
+// in addition.
 func ownChecks() map[string]access.Check {
 	checks := generalChecks()
 	addClusterChecks(checks)
@@ -204,7 +205,8 @@ func addSelfServiceChecks(checks map[string]access.Check) {
 	for _, pattern := range []string{"POST /sauh/launch", "POST /sauh/nodes/{node}/launch"} {
 		checks[pattern] = access.LoggedIn{} // and all checks of the create routes
 	}
-	maps.Copy(checks, map[string]access.Check{ // for those open to all, package networks checks each network or guest
+	// for routes open to all users, package networks checks each network or guest
+	maps.Copy(checks, map[string]access.Check{
 		"GET /sauh/sdn/changes":                       needs("/sdn", "SDN.Audit"),
 		"GET /sauh/sdn/networks":                      access.LoggedIn{},
 		"POST /sauh/sdn/networks":                     needs("/sdn/zones", "SDN.Allocate"),

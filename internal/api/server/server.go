@@ -22,7 +22,7 @@ type Options struct {
 	// Logger receives the audit log and one line for each response with status 500 or above; nil discards them.
 	Logger *slog.Logger
 	// Local reports whether a request came over the Unix socket that only root can open, and so needs no certificate.
-	// If nil, the mark that [LocalConnContext] leaves decides.
+	// If nil, a request is local if [LocalConnContext] has marked its connection.
 	Local func(*http.Request) bool
 	// StreamTimeout is how long the client of a console or another stream may be unresponsive; 0 means 30 s.
 	StreamTimeout time.Duration

@@ -217,17 +217,17 @@ func TestDestroyingHAGuestRequiresPurge(t *testing.T) {
 	}
 }
 
-// deadlines records the deadline of a forwarded request.
-type deadlines struct{ end time.Time }
+// deadlineRecorder records the deadline of a forwarded request.
+type deadlineRecorder struct{ end time.Time }
 
-func (d *deadlines) RoundTrip(r *http.Request) (*http.Response, error) {
+func (d *deadlineRecorder) RoundTrip(r *http.Request) (*http.Response, error) {
 	d.end, _ = r.Context().Deadline()
 	return nil, model.ErrUnavailable
 }
 
 func TestForwardTimeoutAllowsImageCopy(t *testing.T) {
 	n := demotest.New(t)
-	d := &deadlines{}
+	d := &deadlineRecorder{}
 	n.SetOnline("n2")
 	n.Connect("n2", d)
 	start := time.Now()
@@ -239,7 +239,7 @@ func TestForwardTimeoutAllowsImageCopy(t *testing.T) {
 
 func TestQueryTimeoutAllowsHungStorageReport(t *testing.T) {
 	n := demotest.New(t)
-	d := &deadlines{}
+	d := &deadlineRecorder{}
 	n.SetOnline("n2")
 	n.Connect("n2", d)
 	start := time.Now()
@@ -341,7 +341,7 @@ func TestOfflineNodeIsReportedAsOffline(t *testing.T) {
 		strings.Contains(got, "failover") {
 		t.Errorf("without quorum: got %s", got)
 	}
-	// Data in the store needs no other node.
+	// Data in the cluster's etcd can be read without the guest's node.
 	if got := exchange(t, front, "GET /sauh/guests/100/config"); !strings.Contains(got, `"name":"web"`) {
 		t.Errorf("got %s", got)
 	}
@@ -552,7 +552,8 @@ func TestPlainTCPIsRefusedAndTheUnixSocketIsNot(t *testing.T) {
 	}
 }
 
-// A node without a cluster has none of the roles behind these paths; every request gets an error that says so.
+// A node without a cluster has none of the backend interfaces behind these paths; every request gets an error that says
+// so.
 func TestNonMemberReturnsMembershipError(t *testing.T) {
 	n := demotest.New(t)
 	b := server.Backend{

@@ -94,7 +94,7 @@ func TestUnreadGuestFilesBlockFurtherReads(t *testing.T) {
 			if line, err := bufio.NewReader(conn).ReadString('\n'); err != nil || !strings.HasPrefix(line, want) {
 				t.Errorf("%q, %v, want %q", line, err, want)
 			}
-			time.Sleep(5 * time.Minute) // the first have lost their connections
+			time.Sleep(5 * time.Minute) // the first readers have been disconnected
 		}
 	})
 }

@@ -20,7 +20,7 @@ import (
 )
 
 // openSPICE gives both nodes the same signing key, as in a cluster.
-func openSPICE(t *testing.T, opts server.Options) *consoles {
+func openSPICE(t *testing.T, opts server.Options) *consoleFixture {
 	t.Helper()
 	c := bootConsoles(t, opts)
 	c.n1.ChangeUsers(func(b *access.Database) { b.Keys = b.Keys.Rotate(time.Now(), make([]byte, access.KeySize)) })
@@ -28,7 +28,7 @@ func openSPICE(t *testing.T, opts server.Options) *consoles {
 }
 
 // tunnel sends a viewer's CONNECT to n1, and returns the connection and the status of the response.
-func (c *consoles) tunnel(host any) (net.Conn, string) {
+func (c *consoleFixture) tunnel(host any) (net.Conn, string) {
 	c.t.Helper()
 	dialer := tls.Dialer{Config: c.front.Client().Transport.(*http.Transport).TLSClientConfig}
 	conn := testutil.Value(dialer.DialContext(c.t.Context(), "tcp", c.front.Listener.Addr().String()))(c.t)
@@ -41,7 +41,7 @@ func (c *consoles) tunnel(host any) (net.Conn, string) {
 }
 
 // spiceChannel opens a channel to n2 with the response of spiceproxy, and checks that the guest echoes on it.
-func (c *consoles) spiceChannel(config map[string]any) net.Conn {
+func (c *consoleFixture) spiceChannel(config map[string]any) net.Conn {
 	c.t.Helper()
 	conn, status := c.tunnel(config["host"])
 	if status != "200 OK" {

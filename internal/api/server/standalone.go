@@ -56,7 +56,7 @@ func NewStandalone(b Standalone, opts Options) http.Handler {
 	}, rest.NewTable(routes, ownChecks(), nil)))
 }
 
-// unnamedCluster gives the session of a node without a cluster its node name, and an empty cluster name.
+// unnamedCluster reports this node's name and an empty cluster name, for sessions on a node without a cluster.
 type unnamedCluster struct {
 	api.Cluster
 	node string

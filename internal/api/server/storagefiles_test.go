@@ -100,17 +100,17 @@ func TestUploadIsStreamed(t *testing.T) {
 	}
 }
 
-// unread fails the test if the file is read.
-type unread struct{ t *testing.T }
+// failOnRead fails the test if the file is read.
+type failOnRead struct{ t *testing.T }
 
-func (u unread) Read([]byte) (int, error) {
+func (u failOnRead) Read([]byte) (int, error) {
 	u.t.Error("the file was sent although it was refused")
 	return 0, io.EOF
 }
 
 func TestExpectContinueSkipsRefusedUpload(t *testing.T) {
 	srv := serve(t, demotest.New(t))
-	body := io.MultiReader(bytes.NewReader(nil), unread{t})
+	body := io.MultiReader(bytes.NewReader(nil), failOnRead{t})
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost,
 		srv.URL+api.Prefix+"/nodes/n1/storage/tank/upload?content=iso&filename=a.iso", body)
 	if err != nil {

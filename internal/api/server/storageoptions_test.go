@@ -50,13 +50,13 @@ func TestTargetFilterListsOnlyStoragesSharedWithTarget(t *testing.T) {
 	}
 }
 
-// copies records copies of volumes on storages that the node lacks.
-type copies struct {
+// copyRecorder records copies of volumes on storages that the node lacks.
+type copyRecorder struct {
 	api.StorageFiles
 	n *demotest.Node
 }
 
-func (c copies) CopyVolume(_ context.Context, v api.VolumeCopy) (string, error) {
+func (c copyRecorder) CopyVolume(_ context.Context, v api.VolumeCopy) (string, error) {
 	c.n.Record("Files.CopyVolume", "%s to %s on %q", v.Volume, v.Target, v.TargetNode)
 	return "UPID:", nil
 }
@@ -71,7 +71,7 @@ func TestVolumeCopyAcceptsCSIDriverRequests(t *testing.T) {
 		"vm-9999-a node=n1&volume=vm-9999-a&target=vm-9999-a&target_node=n2": `nas:vm-9999-a to nas:vm-9999-a on "n2"`,
 	} {
 		n := demotest.New(t)
-		n.Backend.Files = copies{n.Backend.Files, n}
+		n.Backend.Files = copyRecorder{n.Backend.Files, n}
 		r := doRequest(t, serve(t, n), content+request)
 		if got := strings.Join(n.Calls(), "\n"); got != "Files.CopyVolume "+want || !strings.Contains(r.body, "UPID:") {
 			t.Errorf("%s: got %s and the calls %s", request, r.body, got)

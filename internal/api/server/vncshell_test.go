@@ -15,7 +15,7 @@ import (
 )
 
 // vncShell requests a ticket for n2 through n1, and connects.
-func (c *consoles) vncShell(form string, headers ...string) (net.Conn, map[string]any) {
+func (c *consoleFixture) vncShell(form string, headers ...string) (net.Conn, map[string]any) {
 	c.t.Helper()
 	r := doRequest(c.t, c.front, "POST /nodes/n2/vncshell "+form, headers...)
 	if r.status != "200 OK" {

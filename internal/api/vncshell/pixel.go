@@ -39,8 +39,8 @@ func (f pixelFormat) effective() (pixelFormat, error) {
 	if f.TrueColor == 0 {
 		f.Max, f.Shift = [3]uint16{7, 7, 3}, [3]uint8{5, 2, 0}
 	}
-	for i, most := range f.Max {
-		if bits.Len16(most)+int(f.Shift[i]) > int(f.BitsPerPixel) {
+	for i, channelMax := range f.Max {
+		if bits.Len16(channelMax)+int(f.Shift[i]) > int(f.BitsPerPixel) {
 			return f, fmt.Errorf("%w: a color channel does not fit into %d bits", ErrProtocol, f.BitsPerPixel)
 		}
 	}
@@ -52,8 +52,8 @@ func (f pixelFormat) appendColorMap(b []byte) []byte {
 	const entries = 256
 	b = appendUint16s(append(b, msgSetColorMapEntries, 0), 0, entries)
 	for pixel := range entries {
-		for i, most := range f.Max {
-			b = appendUint16s(b, (pixel>>f.Shift[i]&int(most))*0xffff/int(most))
+		for i, channelMax := range f.Max {
+			b = appendUint16s(b, (pixel>>f.Shift[i]&int(channelMax))*0xffff/int(channelMax))
 		}
 	}
 	return b

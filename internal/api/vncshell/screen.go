@@ -76,7 +76,7 @@ func (s *screen) write(output []byte) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer func() {
-		if p := recover(); p != nil { // any user's output reaches the emulator, and must not crash the agent
+		if p := recover(); p != nil { // any user's output reaches the emulator, and must not crash the node's daemon
 			err = fmt.Errorf("%v", p)
 		}
 	}()

@@ -118,7 +118,8 @@ func (s *session) emulate(terminal io.Reader) error {
 		if readErr != nil {
 			return nil //nolint:nilerr // the program has exited, or the terminal was closed
 		}
-		// The agent has priority over guests, so endless output must not occupy a whole CPU.
+		// The agent (the per-node daemon) has a higher CPU priority than guests, so endless output must not occupy a
+		// whole CPU.
 		if busy := time.Since(start); busy > time.Millisecond && !s.pause(busy) {
 			return nil
 		}

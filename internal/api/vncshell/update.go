@@ -15,7 +15,7 @@ const (
 	msgSetColorMapEntries = 1
 )
 
-// tileWidth is that of a ZRLE tile. A rectangle is one row of cells, which is lower than a tile.
+// tileWidth is the width of a ZRLE tile. A rectangle is one row of cells, which is less than a tile high.
 const tileWidth = 64
 
 // updater sends the cells that differ from what the client has. It keeps no framebuffer.
@@ -31,7 +31,7 @@ type updater struct {
 	compressed bytes.Buffer
 }
 
-// span is a run of cells in a row, without the column to.
+// span is a run of cells in a row, from the column from up to but excluding the column to.
 type span struct{ row, from, to int }
 
 func newUpdater(client io.Writer, d Display) *updater {

@@ -21,7 +21,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The directory of both servers.
+// The domain and credentials that both servers use.
 const (
 	Domain = "example.test"
 	BaseDN = "dc=example,dc=test"
@@ -36,7 +36,7 @@ type Server struct {
 	Port, TLSPort string
 	// CAFile has the server's certificate.
 	CAFile string
-	// Admin may change everything.
+	// Admin is the bind name of an account that may change everything.
 	Admin string
 	// Stop stops the server. It is also called when the test ends.
 	Stop func()

@@ -17,7 +17,7 @@ const (
 
 // authenticator checks the passwords of one type of realm.
 type authenticator struct {
-	// slots have an element for each check in progress. A source always uses the same channel.
+	// slots are semaphores with an element for each check in progress. A client address always uses the same one.
 	slots []chan struct{}
 	check func(ctx context.Context, db *access.Database, realm access.Realm, name, password string) error
 }
@@ -27,7 +27,7 @@ type authenticator struct {
 func (h *Login) authenticators() map[string]authenticator {
 	hashes := []chan struct{}{make(chan struct{}, maxConcurrentHashes)}
 	directory := authenticator{check: h.checkDirectory}
-	for range maxDirectoryLogins { // one check per source, so that parallel guesses cannot lock an account
+	for range maxDirectoryLogins { // one check per client address, so that parallel guesses cannot lock an account
 		directory.slots = append(directory.slots, make(chan struct{}, 1))
 	}
 	return map[string]authenticator{

@@ -13,14 +13,14 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// heldDirectory accepts one login for each element of release.
-type heldDirectory struct {
+// blockingDirectory accepts one login for each element of release.
+type blockingDirectory struct {
 	api.Directory
 	started atomic.Int32
 	release chan struct{}
 }
 
-func (d *heldDirectory) Authenticate(context.Context, access.Directory, string, string) error {
+func (d *blockingDirectory) Authenticate(context.Context, access.Directory, string, string) error {
 	d.started.Add(1)
 	<-d.release
 	return nil
@@ -32,7 +32,7 @@ func TestLDAPLoginsAreSerializedPerClientAddress(t *testing.T) {
 		db.Config, _ = access.Parse([]byte("user:a@corp:1:0::::::\nuser:b@corp:1:0::::::\n"))
 		realm := "ad: corp\n\tdomain example.com\n\tserver1 127.0.0.1\n"
 		db.Realms = testutil.Value(access.ParseRealms([]byte(realm)))(t)
-		d := &heldDirectory{release: make(chan struct{})}
+		d := &blockingDirectory{release: make(chan struct{})}
 		defer close(d.release)
 		h := NewLogin(nil, nil, nil, d, time.Now, slog.New(slog.DiscardHandler))
 		login := func(from, user string) {

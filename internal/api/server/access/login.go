@@ -134,7 +134,7 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 	if err != nil {
 		return nil, err
 	}
-	if db, err = rest.LoadAccessDB(h.accounts); err != nil { // the keys may be new
+	if db, err = rest.LoadAccessDB(h.accounts); err != nil { // the signing keys may have been rotated
 		return nil, err
 	}
 	now, challenge := time.Now(), access.Challenge{}
@@ -234,12 +234,12 @@ func (h *Login) renew(user, ticket string) (access.Session, error) {
 func (h *Login) firstFactor(
 	ctx context.Context, from string, db *access.Database, user, password string,
 ) (access.Session, error) {
-	revoked := h.accounts.Revocations() // first, so that a password change during the check ends the session
+	revoked := h.accounts.Revocations() // read first, so that a password change during the check ends the session
 	if err := h.password(ctx, from, db, user, password); err != nil {
 		return access.Session{}, err
 	}
 	name, realmName, _ := access.SplitUser(user)
-	if realm, _ := db.Realms.Realm(realmName); realm.IsDirectory() { // the password check has found it
+	if realm, _ := db.Realms.Realm(realmName); realm.IsDirectory() { // the password check has found the realm
 		if err := h.refreshAccount(ctx, realm, name); err != nil {
 			return access.Session{}, err
 		}
@@ -248,8 +248,8 @@ func (h *Login) firstFactor(
 	return revoked.Begin(user, newSessionID(), time.Now()), nil
 }
 
-// refreshAccount records what the directory says about a user who has just logged in there. Otherwise, the next
-// periodic check would end the new session for an earlier password change.
+// refreshAccount records the directory's account state of a user who has just logged in there. Otherwise, the next
+// periodic check would end the new session because of an earlier password change.
 func (h *Login) refreshAccount(ctx context.Context, realm access.Realm, name string) error {
 	d, err := realm.Directory()
 	if err != nil {

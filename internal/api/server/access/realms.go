@@ -73,7 +73,7 @@ func (h *Realms) Routes() []rest.Route {
 func (h *Realms) realmRemove(ctx context.Context, c *rest.Call) (any, error) {
 	name, users, directory := c.Args["realm"], 0, false
 	err := h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
-		realm, _ := b.Realms.Realm(name) // Remove reports it
+		realm, _ := b.Realms.Realm(name) // Remove reports a missing realm
 		users, directory = 0, realm.IsDirectory()
 		for id := range b.Users {
 			if strings.HasSuffix(id, "@"+name) {
@@ -215,7 +215,7 @@ func (h *Realms) change(ctx context.Context, c *rest.Call, edit func(*access.Dat
 		if err := edit(b); err != nil {
 			return err
 		}
-		if realm, _ = b.Realms.Realm(c.Args["realm"]); realm.IsDirectory() { // edit has set it
+		if realm, _ = b.Realms.Realm(c.Args["realm"]); realm.IsDirectory() { // edit has stored the realm
 			return discard
 		}
 		return nil

@@ -1,5 +1,5 @@
-// Package acme serves Proxmox VE's ACME endpoints, and those for the certificate of the cluster's name. No response has
-// an account's key or a plugin's data.
+// Package acme serves Proxmox VE's ACME endpoints, and those for the certificate of the cluster's DNS name. No response
+// has an account's key or a plugin's data.
 package acme
 
 import (

@@ -82,7 +82,7 @@ func jobObject(j api.BackupJob, inv vzdump.Inventory) rest.Object {
 		if kind != vzdump.Properties || j.Values[key] == "" {
 			continue
 		}
-		props, _ := vzdump.ParseProperties(key, j.Values[key]) // "problem" has the error
+		props, _ := vzdump.ParseProperties(key, j.Values[key]) // the field "problem" reports the error
 		object := rest.Object{}
 		for _, p := range props {
 			if object[p.Key] = p.Value; p.Key != "storage" {

@@ -74,7 +74,7 @@ func (h *Handler) serve(typ string, newAction func(rest.Args) (action, error)) r
 		if err := h.checkTarget(ctx, c); err != nil {
 			return nil, err
 		}
-		guests, err := h.selected(ctx, c, a.privilege)
+		guests, err := h.selectGuests(ctx, c, a.privilege)
 		if err != nil {
 			return nil, err
 		}
@@ -85,7 +85,7 @@ func (h *Handler) serve(typ string, newAction func(rest.Args) (action, error)) r
 		options, _, _ := h.options.Options(ctx) // an unreadable datacenter.cfg must not prevent a shutdown
 		workers := min(cmp.Or(pveconf.DatacenterOf(options).MaxWorkers(), a.workers), maxWorkers)
 		workers = c.Args.Int("max-workers", c.Args.Int("maxworkers", workers))
-		j := &job{action: a, guests: h.guests, send: send, workers: int(workers), listed: time.Now()}
+		j := &job{action: a, guests: h.guests, send: send, workers: int(workers), listedAt: time.Now()}
 		return h.tasks.RunTask(ctx, typ, func(ctx context.Context, logf func(string, ...any)) error {
 			j.logf = logf
 			return j.run(ctx, guests)
@@ -108,8 +108,8 @@ func (h *Handler) checkTarget(ctx context.Context, c *rest.Call) error {
 	return err
 }
 
-// selected returns the guests that the request names or, if it names none, all on which the user has the privilege.
-func (h *Handler) selected(ctx context.Context, c *rest.Call, privilege string) ([]*entry, error) {
+// selectGuests returns the guests that the request names or, if it names none, all on which the user has the privilege.
+func (h *Handler) selectGuests(ctx context.Context, c *rest.Call, privilege string) ([]*entry, error) {
 	list := h.guests.List
 	if c.Args.Has("node") {
 		list = h.guests.ListLocal
@@ -119,7 +119,7 @@ func (h *Handler) selected(ctx context.Context, c *rest.Call, privilege string) 
 		return nil, err
 	}
 	if c.Args.Has("vms") {
-		return named(c, all, privilege)
+		return namedGuests(c, all, privilege)
 	}
 	var out []*entry
 	for _, g := range all {
@@ -133,9 +133,9 @@ func (h *Handler) selected(ctx context.Context, c *rest.Call, privilege string) 
 	return out, nil
 }
 
-// named returns the guests of the parameter vms. Those that are missing or forbidden carry an error, and reveal
+// namedGuests returns the guests of the parameter vms. Those that are missing or forbidden carry an error, and reveal
 // nothing but their ID. If all are forbidden, so is the request.
-func named(c *rest.Call, all []model.Guest, privilege string) ([]*entry, error) {
+func namedGuests(c *rest.Call, all []model.Guest, privilege string) ([]*entry, error) {
 	ids, err := parseIDs(c.Args)
 	if err != nil {
 		return nil, err

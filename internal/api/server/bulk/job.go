@@ -22,21 +22,21 @@ import (
 const (
 	// A guest's task is polled at growing intervals: a pause takes milliseconds, a migration minutes.
 	firstPoll, slowestPoll = 20 * time.Millisecond, time.Second
-	// outageLimit is how long the node of a guest's task may be unreachable. It covers a restart of that agent.
+	// outageLimit is how long the node of a guest's task may be unreachable. It covers a restart of that node's daemon.
 	outageLimit = time.Minute
 	// maxStateAge bounds how often a job lists the guests, which asks every node.
 	maxStateAge = 2 * time.Second
-	// namedFailures is how many guests the task's exit status lists.
-	namedFailures = 10
+	// maxListedFailures is how many failed guests the task's exit status lists.
+	maxListedFailures = 10
 )
 
 // entry is one guest of a job. While the job runs, only the guest's worker uses it.
 type entry struct {
 	model.Guest
-	startup pveconf.Startup
-	onBoot  bool
-	err     error // why it failed
-	acted   bool  // its request succeeded
+	startup   pveconf.Startup
+	onBoot    bool
+	err       error // why it failed
+	succeeded bool  // its request succeeded
 }
 
 func (e *entry) String() string {
@@ -54,21 +54,21 @@ type job struct {
 	workers int
 	logf    func(format string, args ...any)
 
-	mu     sync.Mutex
-	listed time.Time                  // when states was read
-	states map[model.VMID]model.Guest // nil until the list from the request is too old
+	mu       sync.Mutex
+	listedAt time.Time                  // when states was read
+	states   map[model.VMID]model.Guest // nil until the list from the request is too old
 }
 
 // refresh updates a guest's state, which may have changed while it waited for its turn.
 func (j *job) refresh(ctx context.Context, e *entry) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	if time.Since(j.listed) > maxStateAge {
+	if time.Since(j.listedAt) > maxStateAge {
 		all, err := j.guests.List(ctx)
 		if err != nil {
 			return err
 		}
-		j.listed, j.states = time.Now(), map[model.VMID]model.Guest{}
+		j.listedAt, j.states = time.Now(), map[model.VMID]model.Guest{}
 		for _, g := range all {
 			j.states[g.VMID] = g
 		}
@@ -147,7 +147,7 @@ func (j *job) readOptions(ctx context.Context, e *entry) {
 func startDelay(group []*entry) time.Duration {
 	var seconds int64
 	for _, e := range group {
-		if e.acted {
+		if e.succeeded {
 			seconds = max(seconds, e.startup.UpSeconds)
 		}
 	}
@@ -193,7 +193,7 @@ func (j *job) handle(ctx context.Context, e *entry) string {
 	}
 	switch {
 	case e.err == nil:
-		e.acted = true
+		e.succeeded = true
 		return s.done
 	case ctx.Err() != nil && upid != "":
 		return "its task continues: " + upid
@@ -234,8 +234,8 @@ func summary(all []*entry) error {
 	if count == 0 {
 		return nil
 	}
-	if count > namedFailures {
-		failed = append(failed[:namedFailures], "...")
+	if count > maxListedFailures {
+		failed = append(failed[:maxListedFailures], "...")
 	}
 	return fmt.Errorf("%d of %d guests failed (%s); see the task log", count, len(all), strings.Join(failed, ", "))
 }

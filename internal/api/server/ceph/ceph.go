@@ -43,10 +43,10 @@ func (h *Handler) Routes() []rest.Route {
 		}, rest.Required(rest.Text("dev")), rest.Count("size")),
 		rest.OnNode("POST "+at+"init", h.cephInit, rest.Text("network"), rest.Text("cluster-network"), size, minSize,
 			rest.Flag("small")),
-		rest.OnNode("POST "+at+"mon/{monid}", h.ownDaemon("mon", "monid", api.CephNode.CreateCephDaemon)),
-		rest.OnNode("DELETE "+at+"mon/{monid}", h.ownDaemon("mon", "monid", api.CephNode.DestroyCephDaemon)),
-		rest.OnNode("POST "+at+"mgr/{id}", h.ownDaemon("mgr", "id", api.CephNode.CreateCephDaemon)),
-		rest.OnNode("DELETE "+at+"mgr/{id}", h.ownDaemon("mgr", "id", api.CephNode.DestroyCephDaemon)),
+		rest.OnNode("POST "+at+"mon/{monid}", h.localDaemon("mon", "monid", api.CephNode.CreateCephDaemon)),
+		rest.OnNode("DELETE "+at+"mon/{monid}", h.localDaemon("mon", "monid", api.CephNode.DestroyCephDaemon)),
+		rest.OnNode("POST "+at+"mgr/{id}", h.localDaemon("mgr", "id", api.CephNode.CreateCephDaemon)),
+		rest.OnNode("DELETE "+at+"mgr/{id}", h.localDaemon("mgr", "id", api.CephNode.DestroyCephDaemon)),
 		rest.OnNode("POST "+at+"osd", func(ctx context.Context, c *rest.Call) (any, error) {
 			return h.node.CreateCephOSD(ctx, c.Args["dev"], c.Args.Int("size", 0))
 		}, rest.Required(rest.Text("dev")), rest.Count("size")),
@@ -90,8 +90,9 @@ func (h *Handler) cephInit(ctx context.Context, c *rest.Call) (any, error) {
 	})
 }
 
-// ownDaemon returns a handler that creates or removes the node's only daemon of a kind, which is named after the node.
-func (h *Handler) ownDaemon(
+// localDaemon returns a handler that creates or removes the node's only daemon of a kind, which is named after the
+// node.
+func (h *Handler) localDaemon(
 	kind, param string, do func(api.CephNode, context.Context, string) (string, error),
 ) rest.Handler {
 	return func(ctx context.Context, c *rest.Call) (any, error) {

@@ -114,7 +114,7 @@ func (h *Handler) osdDetails(ctx context.Context, m metadata, id int64) (any, er
 			continue
 		}
 		node := m.text(prefix + "dev_node")
-		if node == "" { // a file
+		if node == "" { // the OSD is backed by a file
 			node = m.text(prefix + "path")
 		}
 		devices = append(devices, rest.Object{

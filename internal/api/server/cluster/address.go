@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 )
 
-// AddressRoutes serve the cluster address.
+// AddressRoutes serve the cluster address: the floating IP address of the web UI and the API.
 func AddressRoutes(address api.ClusterAddress) []rest.Route {
 	const path = " /sauh/cluster/address"
 	return []rest.Route{

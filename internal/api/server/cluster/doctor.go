@@ -23,7 +23,7 @@ const examineTimeout = 10 * time.Second
 // probeTimeout is how long a node that looks offline, and usually is, can delay an examination.
 const probeTimeout = 2 * time.Second
 
-// Doctor serves the health checks of nodes and of the cluster.
+// Doctor serves the health checks of nodes and of the cluster (`sauh doctor`).
 type Doctor struct {
 	checks        api.Doctor
 	cluster       api.Cluster
@@ -115,7 +115,7 @@ func (h *Doctor) Examine(ctx context.Context, node string) (api.Examination, err
 		verdicts := slices.DeleteFunc(f.Cluster.Verdicts, func(v doctor.Verdict) bool { return other(v.Node) })
 		f.Cluster = &doctor.Cluster{Quorate: st.Quorate, OneNode: true, Members: members, Verdicts: verdicts}
 	}
-	reports := h.members.QueryAllWithin(ctx, examineTimeout, h.running(ctx, st), func(node string) string {
+	reports := h.members.QueryAllWithin(ctx, examineTimeout, h.runningNodes(ctx, st), func(node string) string {
 		return "/sauh/nodes/" + node + "/doctor"
 	}, h.examineSelf)
 	for _, n := range st.Nodes {
@@ -124,8 +124,8 @@ func (h *Doctor) Examine(ctx context.Context, node string) (api.Examination, err
 	return evaluate(f), nil
 }
 
-// running returns the nodes that are online, and those that look offline but respond.
-func (h *Doctor) running(ctx context.Context, st api.ClusterStatus) []string {
+// runningNodes returns the nodes that are online, and those that look offline but respond.
+func (h *Doctor) runningNodes(ctx context.Context, st api.ClusterStatus) []string {
 	var offline []string
 	for _, n := range st.Nodes {
 		if !n.Online && !n.Lost && n.Name != st.Local {
@@ -206,7 +206,7 @@ func addressConflicts(guests []api.GuestAddresses) (out []doctor.Issue) {
 	return out
 }
 
-// orphans reports the orphaned guests, once for each removed node.
+// orphans reports the guests whose node was removed from the cluster, once for each such node.
 func (h *Doctor) orphans(ctx context.Context, c *doctor.Cluster) (out []doctor.Issue) {
 	all, err := h.removal.Orphans(ctx)
 	if err != nil {
@@ -232,7 +232,7 @@ func scheduledReplicas(all []api.Replication) (out []doctor.ReplicationJob) {
 			continue
 		}
 		replicates := func(o api.Replication) bool { return o.Guest == r.Guest && o.IdleReason == "" }
-		if r.Source == r.Target && wanted(r) && !slices.ContainsFunc(all, replicates) {
+		if r.Source == r.Target && expectsReplica(r) && !slices.ContainsFunc(all, replicates) {
 			why := fmt.Sprintf(
 				"guest %s is on the target node; replicate it to another node with 'sauh replication add %s --to NODE'",
 				r.Guest, r.Guest,
@@ -255,8 +255,8 @@ func scheduledReplicas(all []api.Replication) (out []doctor.ReplicationJob) {
 	return out
 }
 
-// wanted reports whether the user expects a job to keep a replica.
-func wanted(r api.Replication) bool {
+// expectsReplica reports whether the user expects a job to keep a replica.
+func expectsReplica(r api.Replication) bool {
 	return !r.Obsolete && r.Values["disable"] != "1" && r.Values["remove_job"] == ""
 }
 
@@ -264,7 +264,7 @@ func wanted(r api.Replication) bool {
 func staleReplicas(all []api.Replication) (out []doctor.Replica) {
 	for _, r := range all {
 		s := r.State.Synchronous
-		if r.Synchronous() && s.Status != model.SyncInSync && (wanted(r) || s.Paused) {
+		if r.Synchronous() && s.Status != model.SyncInSync && (expectsReplica(r) || s.Paused) {
 			out = append(out, doctor.Replica{
 				Job: r.ID, From: r.Source, To: r.Target, Status: s.Status, Since: unixTime(s.Since),
 				Cause: cmp.Or(r.IdleReason, r.State.Error), Paused: s.Paused,

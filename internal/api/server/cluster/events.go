@@ -105,7 +105,8 @@ type subscriber struct {
 	c       *rest.Call
 	w       http.ResponseWriter
 	after   int64
-	// privileges at the previous batch: those on a guest vanish with it, but its deletion must be reported
+	// previous has the privileges at the previous batch. Those on a guest vanish with it, but its deletion must still
+	// be reported.
 	previous *access.Privileges
 }
 

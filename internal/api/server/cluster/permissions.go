@@ -2,7 +2,7 @@ package cluster
 
 import "sauh.dev/sauh/internal/core/access"
 
-// Checks returns the permissions for the cluster address and for updates.
+// Checks returns the permissions for the cluster's floating address and for rolling updates.
 func Checks() map[string]access.Check {
 	needs := func(privileges ...string) access.Check { return access.Needs{Path: "/", Privileges: privileges} }
 	update := needs("Sys.Modify", "Sys.PowerMgmt", "Sys.Console") // and the privilege to migrate every guest

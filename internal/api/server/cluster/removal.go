@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 )
 
-// Removal serves the forced removal of a node, and the orphaned guests.
+// Removal serves the forced removal of a node, and the guests that this leaves without a node (orphans).
 type Removal struct{ removal api.Removal }
 
 // NewRemoval returns a handler that uses the given dependencies.

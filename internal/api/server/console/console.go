@@ -98,7 +98,8 @@ func (h *Handler) consoleGuest(r *http.Request, c *rest.Call) (model.VMID, error
 	}
 	if err == nil && c.Kind == model.CT {
 		var cfg api.GuestConfig
-		if cfg, err = h.guests.Config(r.Context(), id); err == nil && cfg.Values["cmode"] == "shell" { // no login
+		// that mode opens a root shell without a login
+		if cfg, err = h.guests.Config(r.Context(), id); err == nil && cfg.Values["cmode"] == "shell" {
 			err = h.mayEnter(r.Context(), h.guests, c)
 		}
 	}
@@ -142,7 +143,7 @@ func (h *Handler) console(
 	c.Audit(r, nil)
 	var input io.Reader
 	timeout := h.timeouts.Login
-	err = within(timeout, func() { client.closeWith(errors.New("login timed out")) }, func() (err error) {
+	err = withTimeout(timeout, func() { client.closeWith(errors.New("login timed out")) }, func() (err error) {
 		input, err = begin(client)
 		return err
 	})
@@ -209,8 +210,8 @@ func consolePath(c *rest.Call) (path, privilege string) {
 	return "/nodes/" + c.Node, "Sys.Console"
 }
 
-// within calls f. If that takes longer than limit, it calls end, which must unblock f.
-func within(limit time.Duration, end func(), f func() error) error {
+// withTimeout calls f. If that takes longer than limit, it calls end, which must unblock f.
+func withTimeout(limit time.Duration, end func(), f func() error) error {
 	timer := time.AfterFunc(limit, end)
 	if err := f(); timer.Stop() {
 		return err

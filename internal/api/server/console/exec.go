@@ -63,7 +63,7 @@ func (h *Handler) exec(w http.ResponseWriter, r *http.Request, c *rest.Call) err
 	})
 	var command execstream.Command
 	timeout := func() { client.closeWith(errors.New("no command was sent")) }
-	if err := within(h.timeouts.Login, timeout, func() error { return readCommand(conn, &command) }); err != nil {
+	if err := withTimeout(h.timeouts.Login, timeout, func() error { return readCommand(conn, &command) }); err != nil {
 		client.closeWith(err)
 		return nil
 	}

@@ -101,7 +101,7 @@ func (h *Handler) openPort(ctx context.Context, id model.VMID, name string) (io.
 	if err != nil || name != display {
 		return port, err
 	}
-	err = within(min(displayTimeout, h.timeouts.Idle), func() { _ = port.Close() }, func() error {
+	err = withTimeout(min(displayTimeout, h.timeouts.Idle), func() { _ = port.Close() }, func() error {
 		return console.ConnectDisplay(port)
 	})
 	if err != nil {

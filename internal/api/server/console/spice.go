@@ -158,7 +158,7 @@ func (s *SPICE) release(target access.SPICETarget, session *spiceSession) {
 
 // serveViewerFile sends the response of next as a connection file. Errors keep their form.
 func serveViewerFile(w http.ResponseWriter, r *http.Request, next http.Handler) {
-	held := &heldResponse{ResponseWriter: w}
+	held := &bufferedResponse{ResponseWriter: w}
 	next.ServeHTTP(held, r)
 	body := held.body.Bytes()
 	if len(body) == 0 && held.status == 0 {
@@ -174,14 +174,14 @@ func serveViewerFile(w http.ResponseWriter, r *http.Request, next http.Handler) 
 	_, _ = w.Write(body) // an error means that the client has gone
 }
 
-// heldResponse keeps the status and the body of a response instead of sending them.
-type heldResponse struct {
+// bufferedResponse keeps the status and the body of a response instead of sending them.
+type bufferedResponse struct {
 	http.ResponseWriter
 	status int
 	body   bytes.Buffer
 }
 
-func (h *heldResponse) WriteHeader(status int)      { h.status = status }
-func (h *heldResponse) Write(p []byte) (int, error) { return h.body.Write(p) }
-func (h *heldResponse) Flush()                      {}
-func (h *heldResponse) Unwrap() http.ResponseWriter { return h.ResponseWriter }
+func (h *bufferedResponse) WriteHeader(status int)      { h.status = status }
+func (h *bufferedResponse) Write(p []byte) (int, error) { return h.body.Write(p) }
+func (h *bufferedResponse) Flush()                      {}
+func (h *bufferedResponse) Unwrap() http.ResponseWriter { return h.ResponseWriter }

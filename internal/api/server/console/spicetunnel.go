@@ -88,7 +88,7 @@ func (s *SPICE) serveChannel(ctx context.Context, viewer net.Conn, r *http.Reque
 		}
 	})
 	linked := func() { _ = viewer.SetDeadline(time.Time{}) }
-	join(&linkWatcher{ReadWriteCloser: wakingWriter{secure}, linked: linked}, display)
+	join(&linkWatcher{ReadWriteCloser: lastByteWriter{secure}, linked: linked}, display)
 	close(done)
 	wg.Wait()
 }
@@ -163,11 +163,11 @@ func (w *linkWatcher) Write(p []byte) (int, error) {
 	return w.ReadWriteCloser.Write(p)
 }
 
-// wakingWriter sends the last byte of each write in a TLS record of its own. spice-gtk reads its next message only when
-// the socket is readable, so it would stall on a message that arrived in the same record as the one before it.
-type wakingWriter struct{ io.ReadWriteCloser }
+// lastByteWriter sends the last byte of each write in a TLS record of its own. spice-gtk reads its next message only
+// when the socket is readable, so it would stall on a message that arrived in the same record as the one before it.
+type lastByteWriter struct{ io.ReadWriteCloser }
 
-func (w wakingWriter) Write(p []byte) (int, error) {
+func (w lastByteWriter) Write(p []byte) (int, error) {
 	if len(p) < 2 {
 		return w.ReadWriteCloser.Write(p)
 	}

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Admission gives other handlers the checks of the create routes.
+// Admission lets other handlers run the permission and parameter checks of the routes that create guests.
 type Admission struct{}
 
 type admittedKey struct{}
@@ -35,7 +35,7 @@ func (h *Lifecycle) begin(ctx context.Context, r api.CreateGuestRequest) (upid s
 	return h.guests.Create(ctx, r)
 }
 
-// leftoverError marks an error of checkNoLeftovers.
+// leftoverError marks an error of checkNoLeftovers: volumes of an earlier guest with the same ID may still exist.
 type leftoverError struct{ error }
 
 func (e leftoverError) Unwrap() error { return e.error }

@@ -77,7 +77,8 @@ func (h *Config) guestConfig(ctx context.Context, c *rest.Call) (any, error) {
 	return h.storedConfig(ctx, id, c.Args.Bool("current"))
 }
 
-// guestStored returns any guest's configuration from this node's store cache, even while the guest's node is offline.
+// guestStored returns any guest's configuration from this node's cache of the cluster's etcd, even while the guest's
+// node is offline.
 func (h *Config) guestStored(ctx context.Context, c *rest.Call) (any, error) {
 	return h.storedConfig(ctx, c.Args.VMID(), false)
 }
@@ -249,19 +250,19 @@ func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.Gu
 	} else {
 		warnOfNoEffect(c, e.Set)
 	}
-	h.warnOfUnmet(ctx, c, id, e)
+	h.warnOfUnmetDependencies(ctx, c, id, e)
 	return id, e, nil
 }
 
-// warnOfUnmet names the settings of an edit that will have no effect because of the guest's other settings.
-func (h *Config) warnOfUnmet(ctx context.Context, c *rest.Call, id model.VMID, e api.GuestEdit) {
+// warnOfUnmetDependencies names the settings of an edit that will have no effect because of the guest's other settings.
+func (h *Config) warnOfUnmetDependencies(ctx context.Context, c *rest.Call, id model.VMID, e api.GuestEdit) {
 	all := e.Set["ostype"] == "unmanaged" // it also disables settings that the edit does not name
 	if !all && !slices.ContainsFunc(slices.Collect(maps.Keys(e.Set)), pveconf.DependsOnOthers) {
 		return
 	}
 	old, err := h.guests.Config(ctx, id)
 	if err != nil {
-		return // the edit reports it
+		return // the edit itself reports the error
 	}
 	conf := pveconf.NewGuest(c.Kind)
 	for key, value := range old.Values {
@@ -281,7 +282,7 @@ func (h *Config) warnOfUnmet(ctx context.Context, c *rest.Call, id model.VMID, e
 	}
 }
 
-// warnOfNoEffect names the settings of an edit that are only stored.
+// warnOfNoEffect names the settings of an edit that Sauh stores but does not implement.
 func warnOfNoEffect(c *rest.Call, set map[string]string) {
 	var conf pveconf.Guest
 	for key, value := range set {

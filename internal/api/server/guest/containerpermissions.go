@@ -17,7 +17,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// MayEnter reserves commands and files in a privileged container for root, since its root is the node's.
+// MayEnter allows only root to run commands and copy files in a privileged container, since the container's root is
+// also the node's.
 func MayEnter(ctx context.Context, guests api.Guests, c *rest.Call) error {
 	return mayControl(ctx, guests, c, c.Args.VMID(), "run commands in or copy files of")
 }
@@ -39,7 +40,7 @@ func mayControl(ctx context.Context, guests api.Guests, c *rest.Call, id model.V
 }
 
 // containerPrivilege returns the privilege needed to change a container's key. Some values also require root; see
-// reserved.
+// rootOnlyPart.
 func containerPrivilege(base string) string {
 	switch base {
 	case "cores", "cpulimit", "cpuunits":
@@ -69,7 +70,7 @@ func maySetOnContainer(c *rest.Call, need func(privilege string) error, owner mo
 		return mayConnect(c, value)
 	case "rootfs", "mp", "unused":
 		for _, volume := range volumesOf(value) {
-			if strings.HasPrefix(volume, "/") { // a bind mount, which is reserved
+			if strings.HasPrefix(volume, "/") { // a bind mount, which only root may set
 				continue
 			}
 			if err := mayUseVolume(c, owner, volume); err != nil {
@@ -88,7 +89,7 @@ func mayCreateContainer(c *rest.Call, set map[string]string) error {
 	if set["rootfs"] == "" {
 		set["rootfs"] = cmp.Or(c.Args["storage"], defaultStorage) + ":1" // only the storage matters
 	}
-	if err := mayChangeReserved(c, plainContainer(), set); err != nil || c.Args["ostemplate"] == "" {
+	if err := mayChangeRootOnly(c, plainContainer(), set); err != nil || c.Args["ostemplate"] == "" {
 		return err
 	}
 	m := templateVolume.FindStringSubmatch(c.Args["ostemplate"])
@@ -99,16 +100,16 @@ func mayCreateContainer(c *rest.Call, set map[string]string) error {
 	return c.Caller.NeedAny("/storage/"+m[1], "Datastore.AllocateSpace", "Datastore.Audit")
 }
 
-// plainContainer is a configuration in which nothing is reserved.
+// plainContainer is a configuration without any root-only setting.
 func plainContainer() map[string]string { return map[string]string{"unprivileged": "1"} }
 
 func isPrivileged(values map[string]string) bool {
 	return pveconf.KeysOf(model.CT).Normalize("unprivileged", values["unprivileged"]) != "1"
 }
 
-// reserved returns the part of a container's setting that only root may change, or "". In a privileged container, that
-// includes whatever decides which programs run as its root.
-func reserved(key, value string, privileged bool) string {
+// rootOnlyPart returns the part of a container's setting that only root may change, or "". In a privileged container,
+// that includes whatever decides which programs run as its root.
+func rootOnlyPart(key, value string, privileged bool) string {
 	value = pveconf.KeysOf(model.CT).Normalize(key, value)
 	switch base, _, _ := pveconf.SplitIndex(key); base {
 	case "dev", "hookscript", "lock":
@@ -138,9 +139,9 @@ func reserved(key, value string, privileged bool) string {
 	return ""
 }
 
-// mayChangeReserved refuses, to all users but root, to turn one configuration of a container into another that differs
-// in a reserved setting. Creating, editing, cloning and rolling back all use it.
-func mayChangeReserved(c *rest.Call, before, after map[string]string) error {
+// mayChangeRootOnly allows only root to turn one configuration of a container into another that differs in a root-only
+// setting. Creating, editing, cloning and rolling back all use it.
+func mayChangeRootOnly(c *rest.Call, before, after map[string]string) error {
 	if c.Caller.ID() == access.Root {
 		return nil
 	}
@@ -155,7 +156,7 @@ func mayChangeReserved(c *rest.Call, before, after map[string]string) error {
 	})
 	part := func(values map[string]string, key string) string {
 		if value, ok := values[key]; ok {
-			return reserved(key, value, privileged || hasHook && key == "env")
+			return rootOnlyPart(key, value, privileged || hasHook && key == "env")
 		}
 		return ""
 	}
@@ -179,7 +180,7 @@ func mayChangeReserved(c *rest.Call, before, after map[string]string) error {
 	return nil
 }
 
-// currentValues returns a container's settings, including its raw keys.
+// currentValues returns a container's settings, including its lxc.* keys.
 func currentValues(cfg api.GuestConfig) map[string]string {
 	values := map[string]string{}
 	maps.Copy(values, cfg.Values)
@@ -201,7 +202,7 @@ func nextValues(cfg api.GuestConfig) map[string]string {
 	return values
 }
 
-// mayEditContainer checks the reserved settings that an edit changes.
+// mayEditContainer checks the root-only settings that an edit changes.
 func mayEditContainer(c *rest.Call, cfg api.GuestConfig, e api.GuestEdit) error {
 	before, after := nextValues(cfg), nextValues(cfg)
 	for _, key := range slices.Concat(e.Delete, e.Revert) {
@@ -213,7 +214,7 @@ func mayEditContainer(c *rest.Call, cfg api.GuestConfig, e api.GuestEdit) error 
 		}
 	}
 	maps.Copy(after, e.Set)
-	return mayChangeReserved(c, before, after)
+	return mayChangeRootOnly(c, before, after)
 }
 
 // withoutLock returns a copy of values without the lock, which neither a clone nor a rollback carries over.

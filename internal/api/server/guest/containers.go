@@ -96,8 +96,8 @@ func interfaceRow(nic api.ContainerInterface) rest.Object {
 	return o
 }
 
-// enter returns the container whose file the request names.
-func (h *Containers) enter(ctx context.Context, c *rest.Call) (model.VMID, error) {
+// authorizedContainer returns the container whose file the request names, if the caller may access its files.
+func (h *Containers) authorizedContainer(ctx context.Context, c *rest.Call) (model.VMID, error) {
 	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return id, err
@@ -110,7 +110,7 @@ func (h *Containers) enter(ctx context.Context, c *rest.Call) (model.VMID, error
 
 func (h *Containers) pull(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
 	var file io.ReadCloser
-	id, err := h.enter(r.Context(), c)
+	id, err := h.authorizedContainer(r.Context(), c)
 	if err == nil {
 		file, err = h.containers.Pull(r.Context(), id, c.Args["path"])
 	}
@@ -132,7 +132,7 @@ func (h *Containers) pull(w http.ResponseWriter, r *http.Request, c *rest.Call) 
 }
 
 func (h *Containers) push(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
-	id, err := h.enter(r.Context(), c)
+	id, err := h.authorizedContainer(r.Context(), c)
 	file := api.ContainerFile{Path: c.Args["path"], User: c.Args["user"], Group: c.Args["group"]}
 	if err == nil && c.Args.Has("perms") {
 		file.Mode, err = parsePerms(c.Args["perms"])

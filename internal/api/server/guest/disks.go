@@ -51,7 +51,7 @@ func NewDisks(
 // Routes returns the routes that h serves.
 func (h *Disks) Routes() []rest.Route {
 	guest := func(method, path string) string { return method + " /nodes/{node}/qemu/{vmid}/" + path }
-	own := func(method, path string) string { return method + " /sauh/nodes/{node}/qemu/{vmid}/" + path }
+	sauhPattern := func(method, path string) string { return method + " /sauh/nodes/{node}/qemu/{vmid}/" + path }
 	ct := func(method, path string) string { return method + " /nodes/{node}/lxc/{vmid}/" + path }
 	newID := func(name string) rest.Param { return rest.Integer(name, int64(model.MinVMID), int64(model.MaxVMID)) }
 	format := rest.OneOf("format", "raw", "qcow2", "vmdk")
@@ -75,9 +75,9 @@ func (h *Disks) Routes() []rest.Route {
 		rest.OnNode(guest("POST", "snapshot/{snapname}/rollback"), h.snapshotRollback, rest.Flag("start")),
 		rest.OnNode(guest("PUT", "resize"), h.resize, rest.Required(rest.Text("disk")),
 			rest.Required(rest.Text("size")), rest.Text("digest"), rest.Flag("skiplock")),
-		rest.OnNode(own("POST", "unlock"), h.unlock),
-		rest.OnNode(own("POST", "rescan"), h.rescan, rest.Flag("dryrun")),
-		rest.OnNode(own("POST", "export"), h.exportDisk, rest.Required(rest.Text("disk")),
+		rest.OnNode(sauhPattern("POST", "unlock"), h.unlock),
+		rest.OnNode(sauhPattern("POST", "rescan"), h.rescan, rest.Flag("dryrun")),
+		rest.OnNode(sauhPattern("POST", "export"), h.exportDisk, rest.Required(rest.Text("disk")),
 			rest.Required(rest.Text("file")), format, rest.Text("snapshot")),
 	),
 		rest.OnNode(guest("POST", "snapshot"), h.snapshotCreate, with(snapshot, rest.Flag("vmstate"))...),
@@ -89,7 +89,7 @@ func (h *Disks) Routes() []rest.Route {
 		rest.OnNode(ct("POST", "snapshot"), h.snapshotCreate, with(snapshot)...),
 		rest.OnNode(ct("POST", "clone"), h.clone, with(clone, rest.Text("hostname"))...),
 		rest.WithTimeout(editTimeout, rest.OnNode(ct("POST", "template"), h.templateAndWait)),
-		rest.ForContainers(rest.OnNode(own("POST", "template"), h.template)),
+		rest.ForContainers(rest.OnNode(sauhPattern("POST", "template"), h.template)),
 		rest.OnNode(ct("POST", "move_volume"), h.moveDisk,
 			with(move, rest.Required(rest.Text("volume")), rest.Text("target-volume"))...),
 	)
@@ -103,8 +103,8 @@ func diskParam(c *rest.Call) string {
 	return "disk"
 }
 
-// onOwned checks that this node owns the guest, and calls f.
-func (h *Disks) onOwned(ctx context.Context, c *rest.Call, f func(id model.VMID) (string, error)) (any, error) {
+// withLocalGuest checks that the guest is on this node, and calls f.
+func (h *Disks) withLocalGuest(ctx context.Context, c *rest.Call, f func(id model.VMID) (string, error)) (any, error) {
 	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
@@ -157,7 +157,7 @@ func snapshotRow(snap api.Snapshot) rest.Object {
 }
 
 func (h *Disks) snapshotCreate(ctx context.Context, c *rest.Call) (any, error) {
-	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+	return h.withLocalGuest(ctx, c, func(id model.VMID) (string, error) {
 		return h.snapshots.CreateSnapshot(ctx, id, api.SnapshotRequest{
 			Name: c.Args["snapname"], Description: c.Args["description"], Memory: c.Args.Bool("vmstate"),
 		})
@@ -172,7 +172,7 @@ func (h *Disks) snapshotIndex(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Disks) snapshotDelete(ctx context.Context, c *rest.Call) (any, error) {
-	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+	return h.withLocalGuest(ctx, c, func(id model.VMID) (string, error) {
 		return h.snapshots.DeleteSnapshot(ctx, id, c.Args["snapname"], c.Args.Bool("force"))
 	})
 }
@@ -214,8 +214,8 @@ func (h *Disks) snapshotDescribe(ctx context.Context, c *rest.Call) (any, error)
 }
 
 func (h *Disks) snapshotRollback(ctx context.Context, c *rest.Call) (any, error) {
-	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
-		if err := cmp.Or(h.mayRestore(ctx, c, id), h.mayReturnToNetworks(ctx, c, id)); err != nil {
+	return h.withLocalGuest(ctx, c, func(id model.VMID) (string, error) {
+		if err := cmp.Or(h.mayRollBackContainer(ctx, c, id), h.mayRollBackNetworks(ctx, c, id)); err != nil {
 			return "", err
 		}
 		return h.snapshots.Rollback(ctx, id, c.Args["snapname"], c.Args.Bool("start"))
@@ -240,7 +240,7 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+	return h.withLocalGuest(ctx, c, func(id model.VMID) (string, error) {
 		if err := cmp.Or(h.mayClone(ctx, c, id), h.checkClonedNetworks(ctx, c, id)); err != nil {
 			return "", err
 		}
@@ -259,7 +259,7 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Disks) template(ctx context.Context, c *rest.Call) (any, error) {
-	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+	return h.withLocalGuest(ctx, c, func(id model.VMID) (string, error) {
 		return h.disks.MakeTemplate(ctx, id, c.Args["disk"])
 	})
 }
@@ -278,7 +278,7 @@ func (h *Disks) templateAndWait(ctx context.Context, c *rest.Call) (any, error) 
 }
 
 func (h *Disks) resize(ctx context.Context, c *rest.Call) (any, error) {
-	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+	return h.withLocalGuest(ctx, c, func(id model.VMID) (string, error) {
 		cfg, err := h.guests.Config(ctx, id)
 		if err != nil {
 			return "", err
@@ -306,7 +306,7 @@ func (h *Disks) moveDisk(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+	return h.withLocalGuest(ctx, c, func(id model.VMID) (string, error) {
 		return h.disks.MoveDisk(ctx, id, api.MoveDiskRequest{
 			Disk: c.Args[diskParam(c)], Storage: c.Args["storage"], Format: c.Args["format"],
 			Delete: c.Args.Bool("delete"),
@@ -325,7 +325,7 @@ func (h *Disks) reassignDisk(ctx context.Context, c *rest.Call) (any, error) {
 			c.Warn("%s has no effect when a disk is reassigned", name)
 		}
 	}
-	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+	return h.withLocalGuest(ctx, c, func(id model.VMID) (string, error) {
 		cfg, err := h.guests.Config(ctx, id)
 		if err != nil {
 			return "", err
@@ -342,7 +342,7 @@ func (h *Disks) reassignDisk(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Disks) unlock(ctx context.Context, c *rest.Call) (any, error) {
-	return h.onOwned(ctx, c, func(id model.VMID) (string, error) { return h.disks.Unlock(ctx, id) })
+	return h.withLocalGuest(ctx, c, func(id model.VMID) (string, error) { return h.disks.Unlock(ctx, id) })
 }
 
 func (h *Disks) exportDisk(ctx context.Context, c *rest.Call) (any, error) {
@@ -350,7 +350,7 @@ func (h *Disks) exportDisk(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
+	return h.withLocalGuest(ctx, c, func(id model.VMID) (string, error) {
 		return h.disks.ExportDisk(ctx, id, api.ExportDiskRequest{
 			Disk: c.Args["disk"], Snapshot: c.Args["snapshot"],
 			File: c.Args["file"], Format: format,

@@ -108,7 +108,7 @@ func guestRow(g model.Guest) rest.Object {
 	if g.Template {
 		o["template"] = 1
 	}
-	if g.Frozen { // by the guard; a Sauh extension
+	if g.Frozen { // by the guard (the node's self-fencing daemon); a Sauh extension
 		o["frozen"] = 1
 	}
 	if g.Kind() == model.CT {

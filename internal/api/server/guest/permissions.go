@@ -218,7 +218,7 @@ func (h *Disks) mayClone(ctx context.Context, c *rest.Call, id model.VMID) error
 		values, err = h.snapshots.SnapshotConfig(ctx, id, c.Args["snapname"])
 	}
 	if err == nil && c.Kind == model.CT {
-		err = mayChangeReserved(c, plainContainer(), withoutLock(values))
+		err = mayChangeRootOnly(c, plainContainer(), withoutLock(values))
 	}
 	if err != nil {
 		return err
@@ -239,8 +239,8 @@ func (h *Disks) mayClone(ctx context.Context, c *rest.Call, id model.VMID) error
 	return nil
 }
 
-// mayRestore refuses a rollback that would change the reserved settings of a container.
-func (h *Disks) mayRestore(ctx context.Context, c *rest.Call, id model.VMID) error {
+// mayRollBackContainer refuses a rollback that would change a container's root-only settings.
+func (h *Disks) mayRollBackContainer(ctx context.Context, c *rest.Call, id model.VMID) error {
 	if c.Kind != model.CT || c.Caller.ID() == access.Root {
 		return nil
 	}
@@ -252,7 +252,7 @@ func (h *Disks) mayRestore(ctx context.Context, c *rest.Call, id model.VMID) err
 	if err != nil {
 		return err
 	}
-	return mayChangeReserved(c, withoutLock(nextValues(cfg)), withoutLock(saved))
+	return mayChangeRootOnly(c, withoutLock(nextValues(cfg)), withoutLock(saved))
 }
 
 // mayReassign checks the move of a disk to another guest, which must be of the same kind.
@@ -266,7 +266,7 @@ func (h *Disks) mayReassign(ctx context.Context, c *rest.Call, key, value string
 		after := plainContainer()
 		after[key] = value
 		return cmp.Or(mayControl(ctx, h.guests, c, c.Args.VMID(), action), mayControl(ctx, h.guests, c, target, action),
-			mayChangeReserved(c, plainContainer(), after), mayAllocateSpace(c, key, value))
+			mayChangeRootOnly(c, plainContainer(), after), mayAllocateSpace(c, key, value))
 	}
 	if d, err := pveconf.ParseDisk(key, value); err == nil {
 		return mayAllocateSpace(c, d.Key, d.Volume)
@@ -305,7 +305,7 @@ func mayUse(c *rest.Call, id model.VMID, base, value string) error {
 	return nil
 }
 
-// namesVolume reports whether the keys of a family, of either kind of guest, have a volume in their value.
+// namesVolume reports whether keys with this base name, such as "scsi" or "mp", have a volume in their value.
 func namesVolume(base string) bool {
 	return slices.Contains(strings.Fields("cdrom efidisk ide mp rootfs sata scsi tpmstate unused virtio"), base)
 }

@@ -13,10 +13,12 @@ import (
 )
 
 // A clone, a restore or a rollback takes its NICs from another configuration, which may be from another pool or from
-// before a hand-over. These checks keep it from putting a guest into another pool's network unnoticed.
+// before the guest changed pools. Pools can have their own networks, and these checks keep such an operation from
+// putting a guest into another pool's network unnoticed.
 
-// enteredNetworks returns the NICs of next that are in another pool's network, unless the guest is in it already.
-func enteredNetworks(db *access.Database, c *rest.Call, pool string, now, next map[string]string) []pveconf.Net {
+// newForeignNICs returns the NICs of next that are in another pool's network, unless the guest is in that network
+// already.
+func newForeignNICs(db *access.Database, c *rest.Call, pool string, now, next map[string]string) []pveconf.Net {
 	has := db.ForeignNICs(pool, c.Kind, now)
 	return slices.DeleteFunc(db.ForeignNICs(pool, c.Kind, next), func(n pveconf.Net) bool {
 		return slices.ContainsFunc(has, func(old pveconf.Net) bool { return old.Bridge == n.Bridge })
@@ -33,7 +35,7 @@ func (h *Restore) checkRestoredNetworks(c *rest.Call, p api.RestorePlan) error {
 	if pool != db.PoolOf(c.Args.VMID()) {
 		p.Replaced = nil
 	}
-	for _, n := range enteredNetworks(db, c, pool, p.Replaced, p.Values) {
+	for _, n := range newForeignNICs(db, c, pool, p.Replaced, p.Values) {
 		if !c.Args.Has(n.Key) {
 			return model.Invalidf(n.Key, "the backup has this NIC in network %s, which belongs to another pool than "+
 				"'%s'; set %s in the restore, with the bridge that it should use", n.Bridge, pool, n.Key)
@@ -42,7 +44,8 @@ func (h *Restore) checkRestoredNetworks(c *rest.Call, p api.RestorePlan) error {
 	return nil
 }
 
-// valuesOf returns a guest's configuration, and that of the snapshot that the request names or else the same again.
+// valuesOf returns a guest's current configuration, and that of the snapshot that the request names. Without a
+// snapshot, both are the current one.
 func (h *Disks) valuesOf(ctx context.Context, c *rest.Call, id model.VMID) (now, named map[string]string, err error) {
 	cfg, err := h.guests.Config(ctx, id)
 	if err != nil || c.Args["snapname"] == "" {
@@ -68,16 +71,16 @@ func (h *Disks) checkClonedNetworks(ctx context.Context, c *rest.Call, id model.
 	if db.PoolOf(id) != pool {
 		now = nil
 	}
-	if nics := enteredNetworks(db, c, pool, now, cloned); len(nics) > 0 {
+	if nics := newForeignNICs(db, c, pool, now, cloned); len(nics) > 0 {
 		return model.Invalidf("pool", "%s of the clone would be in network %s, which belongs to another pool; "+
 			"clone it without a pool, and then run `sauh pool add`", nics[0].Key, nics[0].Bridge)
 	}
 	return nil
 }
 
-// mayReturnToNetworks requires the use of each pool's network that a rollback would connect the guest to. That includes
-// the network of a pool around the guest's, which its users may have shared before they got their own.
-func (h *Disks) mayReturnToNetworks(ctx context.Context, c *rest.Call, id model.VMID) error {
+// mayRollBackNetworks requires SDN.Use on each other pool's network that a rollback would connect the guest to. That
+// includes the network of a parent pool, which its users may have shared before they got their own.
+func (h *Disks) mayRollBackNetworks(ctx context.Context, c *rest.Call, id model.VMID) error {
 	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil || db.PoolOf(id) == "" {
 		return err
@@ -96,7 +99,7 @@ func (h *Disks) mayReturnToNetworks(ctx context.Context, c *rest.Call, id model.
 				"the NIC", n.Key)
 		}
 	}
-	for _, n := range enteredNetworks(db, c, db.PoolOf(id), now, saved) {
+	for _, n := range newForeignNICs(db, c, db.PoolOf(id), now, saved) {
 		c.Warn("the snapshot has %s in network %s, which belongs to another pool; change its bridge after the rollback",
 			n.Key, n.Bridge)
 	}

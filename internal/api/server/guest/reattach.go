@@ -10,7 +10,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Reattach serves what recoveries have left behind.
+// Reattach serves the configuration lines, such as CDs and unused volumes, that were dropped when a guest was recovered
+// from a failed node.
 type Reattach struct {
 	reattach   api.GuestReattach
 	guests     api.Guests
@@ -55,7 +56,7 @@ func MayReattach(c *rest.Call) error {
 	return c.Caller.NeedAny(rest.GuestPath(c), "VM.Config.Disk", "VM.Config.CDROM")
 }
 
-// mayEdit has the permission checks of a configuration edit that replaces no disk.
+// mayEdit runs the permission checks of a configuration edit that replaces no disk.
 func (h *Reattach) mayEdit(ctx context.Context, c *rest.Call, id model.VMID, set map[string]string) error {
 	if err := cmp.Or(maySet(c, "", maps.Clone(set)), mayAttach(ctx, h.guests, c, set)); err != nil ||
 		c.Kind != model.CT {

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 )
 
-// References serves the settings that are removed with a guest.
+// References serves the cluster settings that refer to a guest and are removed with it, such as its pool membership.
 type References struct {
 	guests     api.Guests
 	references api.GuestReferences

@@ -25,7 +25,7 @@ const (
 	maxBootSeconds = 24 * 60 * 60
 )
 
-// Restore serves what reads a guest's backup: restoring, verifying, and showing its configuration.
+// Restore serves the requests that read a guest's backup: restoring, verifying, and showing its configuration.
 type Restore struct {
 	restores api.Restores
 	catalog  api.BackupCatalog
@@ -115,7 +115,7 @@ func (h *Restore) restore(ctx context.Context, c *rest.Call, archive string, sou
 		HAManaged: c.Args.Bool("ha-managed"), Bandwidth: bandwidth, Params: settingsOf(c), Container: source,
 		Notes: c.Warnings(), GuestOnly: c.Args.Bool("guest-only"), Caller: c.Caller,
 		Authorize: func(ctx context.Context, p api.RestorePlan) error {
-			return cmp.Or(h.checkRestoredNetworks(c, p), h.mayRestore(ctx, c, p))
+			return cmp.Or(h.checkRestoredNetworks(c, p), h.authorizeRestore(ctx, c, p))
 		},
 	})
 }
@@ -148,8 +148,8 @@ func (h *Restore) mayRead(ctx context.Context, c *rest.Call, archive string) err
 	return api.MayUseBackup(c.Caller, storage, info)
 }
 
-// mayRestore applies the checks of a new guest to the configuration that is about to be restored.
-func (h *Restore) mayRestore(ctx context.Context, c *rest.Call, p api.RestorePlan) error {
+// authorizeRestore applies the permission checks of a new guest to the configuration that is about to be restored.
+func (h *Restore) authorizeRestore(ctx context.Context, c *rest.Call, p api.RestorePlan) error {
 	if c.Caller.ID() == access.Root {
 		return nil
 	}
@@ -163,7 +163,7 @@ func (h *Restore) mayRestore(ctx context.Context, c *rest.Call, p api.RestorePla
 	if err != nil {
 		return err
 	}
-	if err := h.mayHave(ctx, c, pool, p); err != nil {
+	if err := h.authorizeSettings(ctx, c, pool, p); err != nil {
 		return fmt.Errorf("%w; the restored configuration requires this", err)
 	}
 	return nil
@@ -184,21 +184,22 @@ func mayOverwrite(c *rest.Call) error {
 	return c.Caller.Need(rest.GuestPath(c), also...)
 }
 
-// mayHave checks each setting of a restored guest. What the replaced guest has already needs no VM.Config privilege, so
-// that VM.Backup is enough to restore a guest to an earlier state. Everything else is required as for a new guest.
-func (h *Restore) mayHave(ctx context.Context, c *rest.Call, pool string, p api.RestorePlan) error {
+// authorizeSettings checks each setting of a restored guest. A setting that the replaced guest already has needs no
+// VM.Config privilege, so that VM.Backup is enough to restore a guest to an earlier state. All other privileges are
+// required as for a new guest.
+func (h *Restore) authorizeSettings(ctx context.Context, c *rest.Call, pool string, p api.RestorePlan) error {
 	need := func(privilege string) error { return needOnGuest(c, pool, privilege) }
 	if p.Kind == model.CT {
-		if err := mayChangeReserved(c, plainContainer(), p.Values); err != nil {
+		if err := mayChangeRootOnly(c, plainContainer(), p.Values); err != nil {
 			return err
 		}
 	}
 	if p.Kind == model.CT && p.Replaced != nil {
-		if err := mayChangeReserved(c, withoutLock(p.Replaced), p.Values); err != nil {
+		if err := mayChangeRootOnly(c, withoutLock(p.Replaced), p.Values); err != nil {
 			return err
 		}
 	}
-	if err := mayChange(c, need, volumeOwner(c, pool), p); err != nil {
+	if err := authorizeChangedKeys(c, need, volumeOwner(c, pool), p); err != nil {
 		return err
 	}
 	if p.Firewall {
@@ -212,11 +213,11 @@ func (h *Restore) mayHave(ctx context.Context, c *rest.Call, pool string, p api.
 	return h.policy.mayTag(ctx, c, p.Replaced["tags"], p.Values["tags"])
 }
 
-// mayChange checks the settings that a restore sets, and those that it removes from the replaced guest.
-func mayChange(c *rest.Call, need func(privilege string) error, owner model.VMID, p api.RestorePlan) error {
+// authorizeChangedKeys checks the settings that a restore sets, and those that it removes from the replaced guest.
+func authorizeChangedKeys(c *rest.Call, need func(privilege string) error, owner model.VMID, p api.RestorePlan) error {
 	for _, key := range slices.Sorted(maps.Keys(p.Values)) {
 		value, needed := p.Values[key], need
-		if key == "unprivileged" || p.Replaced != nil && !c.Args.Has(key) && isKept(key, p.Replaced[key], value) {
+		if key == "unprivileged" || p.Replaced != nil && !c.Args.Has(key) && isUnchanged(key, p.Replaced[key], value) {
 			needed = func(string) error { return nil }
 		}
 		if err := maySetKey(c, needed, owner, key, value); err != nil {
@@ -237,9 +238,10 @@ func mayChange(c *rest.Call, need func(privilege string) error, owner model.VMID
 	return nil
 }
 
-// isKept reports whether a restore leaves a setting as it is, apart from what every restore renews.
-func isKept(key, old, restored string) bool {
-	if key == "vmgenid" || key == "description" { // which lists the disks that were omitted
+// isUnchanged reports whether a restore leaves a setting as it is, apart from the values that every restore
+// regenerates.
+func isUnchanged(key, old, restored string) bool {
+	if key == "vmgenid" || key == "description" { // the description lists the omitted disks
 		return true
 	}
 	was, err := pveconf.ParseDisk(key, old)
@@ -285,7 +287,7 @@ func (h *Restore) mayBoot(ctx context.Context, c *rest.Call, volume string, p ap
 		}
 	}
 	if p.Kind == model.CT {
-		return mayChangeReserved(c, plainContainer(), p.Values)
+		return mayChangeRootOnly(c, plainContainer(), p.Values)
 	}
 	return nil
 }

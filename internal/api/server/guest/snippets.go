@@ -16,16 +16,17 @@ func snippetsOf(cicustom string) []string {
 		func(volume string) bool { return volume == "" })
 }
 
-// mayReadSnippets checks the snippets that a request gives a guest, other than those that the guest has. A snippet has
-// no owner and may hold the secrets of any guest, so the caller must manage its storage or all guests.
-func mayReadSnippets(c *rest.Call, has []string) error {
+// mayReadSnippets checks the snippets that a request gives a guest, other than those in existing, which the guest
+// already uses. A snippet has no owner and may hold the secrets of any guest, so the caller must manage its storage or
+// all guests.
+func mayReadSnippets(c *rest.Call, existing []string) error {
 	if c.Caller.On("/vms")["VM.Config.Cloudinit"] {
 		return nil
 	}
 	for _, volume := range snippetsOf(c.Args["cicustom"]) {
 		storage, _, _ := strings.Cut(volume, ":")
 		if err := c.Caller.Need("/storage/"+storage, "Datastore.Allocate"); err != nil &&
-			!slices.Contains(has, volume) {
+			!slices.Contains(existing, volume) {
 			return fmt.Errorf("%w; ask an administrator to set cicustom on the guest, or on a template that you clone",
 				err)
 		}

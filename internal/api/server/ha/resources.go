@@ -128,7 +128,7 @@ func requestedState(a rest.Args, def string) string {
 	}
 }
 
-// groupsAreRules refuses the form that preceded rules.
+// groupsAreRules returns the error for HA groups, which rules have replaced.
 func groupsAreRules(param string) error {
 	return rest.InvalidParam(param, "HA groups have been replaced by rules; create a node-affinity rule with 'sauh "+
 		"ha rules add' or POST /cluster/ha/rules")

@@ -89,9 +89,9 @@ func (h *Rules) ruleList(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	out := []rest.Object{}
 	for i, r := range all.List {
-		about := !c.Args.Has("resource") ||
+		matchesResource := !c.Args.Has("resource") ||
 			slices.Contains(pveconf.SplitList(r.Values["resources"]), c.Args["resource"])
-		if about && (c.Args["type"] == "" || c.Args["type"] == r.Type) {
+		if matchesResource && (c.Args["type"] == "" || c.Args["type"] == r.Type) {
 			out = append(out, ruleRow(all, i))
 		}
 	}

@@ -20,7 +20,8 @@ const allocateTemplate = "Datastore.AllocateTemplate"
 func Checks() map[string]access.Check {
 	modify := access.Needs{Path: "/", Privileges: []string{"Sys.Modify"}}
 	return map[string]access.Check{
-		"GET /sauh/images":                    access.LoggedIn{}, // and access to the storage for each copy
+		// and, for each downloaded copy, access to its storage
+		"GET /sauh/images":                    access.LoggedIn{},
 		"POST /sauh/nodes/{node}/images/pull": access.LoggedIn{}, // and allocateTemplate on the storage
 
 		"POST /sauh/nodes/{node}/images/update": access.Needs{

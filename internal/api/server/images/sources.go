@@ -66,7 +66,7 @@ func (h *Sources) change(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil || !c.Args.Has("url") && !slices.Contains(e.Delete, "key") {
 		return nil, err
 	}
-	all, _ := h.sources.ImageSources(ctx) // the change has been made
+	all, _ := h.sources.ImageSources(ctx) // the change has succeeded, so an error only skips the warning
 	for _, s := range all {
 		if s.Name == c.Args["name"] && len(s.Keys) == 0 {
 			warnUnsigned(c, catalog.Source{Type: s.Type, URL: s.URL})

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// nicMove takes a guest's NICs from the network of its former pool to that of its next one.
+// nicMove moves a guest's NICs from the network of its former pool to that of its new one.
 type nicMove struct {
 	id      model.VMID
 	kind    model.GuestKind
@@ -32,7 +32,7 @@ func (h *Pools) planMoves(
 	ctx context.Context, c *rest.Call, db *access.Database, guests []model.VMID, pool string,
 ) (moves []nicMove, err error) {
 	network := db.NetworkOf(pool)
-	if strings.HasPrefix(c.BridgePath(network), rest.LocalBridges) { // it was deleted
+	if strings.HasPrefix(c.BridgePath(network), rest.LocalBridges) { // the pool's network was deleted
 		network = ""
 	}
 	for _, id := range guests {
@@ -59,7 +59,8 @@ func (h *Pools) planMoves(
 			case slices.ContainsFunc(cfg.Rows, func(r pending.Row) bool { return r.Key == n.Key && r.IsPending() }):
 				return nil, model.Invalidf("vms", "%s, and has a pending change; shut the guest down or revert the "+
 					"change first", where)
-			case network == "" || n.Bridge != nics[0].Bridge: // a router between networks cannot have them merged
+			// a guest that routes between networks must not have them merged
+			case network == "" || n.Bridge != nics[0].Bridge:
 				return nil, model.Invalidf("vms",
 					"%s; give the NIC another bridge first, with `%s set %s --set %s=VALUE`",
 					where, cfg.Kind.Command(), id, n.Key)
@@ -96,9 +97,9 @@ func (m nicMove) apply(ctx context.Context, c *rest.Call, send rest.Sender) erro
 	return nil
 }
 
-// handOver makes a change that puts guests into a pool. Their NICs move first, so that the new users never have a guest
-// in the network of the former ones, and move back if the change fails.
-func (h *Pools) handOver(
+// moveToPool commits a change that puts guests into a pool. Their NICs move first, so that the new pool's users never
+// have a guest in the former pool's network, and move back if the change fails.
+func (h *Pools) moveToPool(
 	ctx context.Context, c *rest.Call, guests []model.VMID, pool string, change func(*access.Database) error,
 ) (err error) {
 	db, err := h.accounts.AccessDB()

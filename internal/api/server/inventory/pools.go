@@ -47,7 +47,7 @@ func (h *Pools) Routes() []rest.Route {
 	remove := func(ctx context.Context, c *rest.Call) (any, error) {
 		name := c.Args["poolid"]
 		return nil, h.accounts.UpdateAccessDB(ctx, func(b *access.Database) error {
-			// otherwise its user could recreate it without limits
+			// Otherwise, the pool's user could delete it and create it again without limits.
 			if p := b.Pools[name]; p != nil && len(p.Limits) > 0 {
 				if err := c.Caller.MayLimit(name); err != nil {
 					return err
@@ -205,7 +205,7 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 	if c.Args.Bool("delete") {
 		err = h.accounts.UpdateAccessDB(ctx, change)
 	} else {
-		err = h.handOver(ctx, c, guests, name, change)
+		err = h.moveToPool(ctx, c, guests, name, change)
 	}
 	for _, id := range guests {
 		if err == nil && len(revoked[id]) > 0 {

@@ -18,7 +18,8 @@ import (
 // zonesPath is the ACL path above all networks.
 const zonesPath = "/sdn/zones"
 
-// SelfService sets the limits of pools, and gives users pools of their own.
+// SelfService sets the limits of pools, and serves self-service setups, which give users pools of their own with
+// storages and a network.
 type SelfService struct {
 	accounts api.Access
 	storages api.Storages
@@ -71,7 +72,8 @@ func (h *SelfService) setQuota(ctx context.Context, c *rest.Call) (any, error) {
 	})
 }
 
-// setUp returns the pools that the users work in. If it fails, it leaves nothing.
+// setUp creates a self-service setup, and returns the pools that the users work in. If it fails, it leaves nothing
+// behind.
 func (h *SelfService) setUp(ctx context.Context, c *rest.Call) (any, error) {
 	s := access.Setup{
 		Pool: c.Args["poolid"], Subjects: pveconf.SplitList(c.Args["users"]), Each: c.Args.Bool("each"),
@@ -164,7 +166,8 @@ func (h *SelfService) freeNames(prefix string, db *access.Database) (next func()
 	}
 }
 
-// warnOfSharedNetwork names the guests that are still in the network that Sauh 0.2.0 created for all pools of a setup.
+// warnOfSharedNetwork names the guests that are still in the one network that Sauh 0.2.0 created for all pools of a
+// self-service setup.
 func (h *SelfService) warnOfSharedNetwork(c *rest.Call, db *access.Database, s access.Setup) {
 	parent := db.Pools[s.Pool]
 	if !s.Each || parent == nil {
@@ -226,7 +229,7 @@ func (h *SelfService) planNetwork(c *rest.Call, db *access.Database, s *access.S
 	case exists && (param != "new-network" || !s.Each && p != nil && p.CreatedNetwork == name):
 		if s.NetworkPath = n.ACLPath(); c.Caller.NeedAny(s.NetworkPath, "SDN.Use", "SDN.Audit",
 			"Permissions.Modify") != nil {
-			return c.Caller.MayGrant(zonesPath) // without its path, which the user may not see
+			return c.Caller.MayGrant(zonesPath) // this error does not reveal the network's path
 		}
 	case c.Caller.MayGrant(zonesPath) != nil:
 		return c.Caller.MayGrant(zonesPath)

@@ -26,15 +26,16 @@ func forbidden(format string, args ...any) error {
 	return model.Errorf(model.ErrForbidden, format, args...)
 }
 
-// choosePool takes the first pool in which the caller may create guests, unless the caller needs none.
+// choosePool takes the first pool in which the caller may create guests, unless the caller may create them without a
+// pool.
 func (h *Handler) choosePool(r *request) error {
 	const allocate = "VM.Allocate"
-	anywhere := r.Caller.On("/vms")[allocate] || r.Args.Has("vmid") && r.Caller.Has(rest.GuestPath(r.Call), allocate)
+	needsNoPool := r.Caller.On("/vms")[allocate] || r.Args.Has("vmid") && r.Caller.Has(rest.GuestPath(r.Call), allocate)
 	db, err := rest.LoadAccessDB(h.accounts)
 	if err != nil {
 		return err
 	}
-	if r.pool, r.poolOfNetwork = r.Args["pool"], db.PoolOfNetwork; r.pool == "" && anywhere {
+	if r.pool, r.poolOfNetwork = r.Args["pool"], db.PoolOfNetwork; r.pool == "" && needsNoPool {
 		return nil
 	}
 	for _, name := range slices.Sorted(maps.Keys(db.Pools)) {
@@ -46,7 +47,7 @@ func (h *Handler) choosePool(r *request) error {
 		return forbidden("Permission check failed (/vms or a pool, %s); ask an administrator for the role PVEVMAdmin "+
 			"on a pool", allocate)
 	}
-	if err := r.Caller.Need("/pool/"+r.pool, allocate); err != nil && !anywhere {
+	if err := r.Caller.Need("/pool/"+r.pool, allocate); err != nil && !needsNoPool {
 		return err
 	}
 	pool, err := db.Pool(r.pool)
@@ -130,19 +131,19 @@ func mayReplicate(r *request, all []api.StorageInfo, needsJob func(api.StorageIn
 		"storage %s: use a shared storage, or launch the guest without HA", all[0].Storage)
 }
 
-// privateNetworks lists the networks with DHCP that the caller may use. The pool's own comes first, then that of a
-// pool above it, then those that span nodes, and of these the one with the lowest tag, which is usually the oldest. A
+// privateNetworks lists the networks with DHCP that the caller may use. The pool's own network comes first, then that
+// of a parent pool, then those that span nodes; among equals, the lowest tag wins, which is usually the oldest. A
 // caller who may use all networks gets another pool's only by naming it.
 func (h *Handler) privateNetworks(r *request) []sdn.Network {
-	own := func(n sdn.Network) bool { return r.pool != "" && r.poolOfNetwork(n.Name) == r.pool }
-	above := func(n sdn.Network) bool { return strings.HasPrefix(r.pool, r.poolOfNetwork(n.Name)+"/") }
+	ofPool := func(n sdn.Network) bool { return r.pool != "" && r.poolOfNetwork(n.Name) == r.pool }
+	ofParentPool := func(n sdn.Network) bool { return strings.HasPrefix(r.pool, r.poolOfNetwork(n.Name)+"/") }
 	all := slices.DeleteFunc(slices.Clone(h.launcher.Networks()), func(n sdn.Network) bool {
-		foreign := r.poolOfNetwork(n.Name) != "" && !own(n) && !above(n) && r.network != n.Name &&
+		foreign := r.poolOfNetwork(n.Name) != "" && !ofPool(n) && !ofParentPool(n) && r.network != n.Name &&
 			r.Caller.Has("/sdn/zones", "SDN.Use")
 		return !n.Served() || foreign || !r.Caller.Has(sdn.ACLPath(n.Zone, n.Name), "SDN.Use")
 	})
 	slices.SortStableFunc(all, func(a, b sdn.Network) int {
-		return cmp.Or(trueFirst(own(a), own(b)), trueFirst(above(a), above(b)),
+		return cmp.Or(trueFirst(ofPool(a), ofPool(b)), trueFirst(ofParentPool(a), ofParentPool(b)),
 			trueFirst(a.Type == sdn.VXLAN, b.Type == sdn.VXLAN),
 			cmp.Compare(a.Tag, b.Tag))
 	})

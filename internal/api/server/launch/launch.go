@@ -1,5 +1,5 @@
-// Package launch serves POST /sauh/launch: it completes a request with an ID, a node, a storage, a pool and a
-// network, and hands it to agent/admin/launch on that node.
+// Package launch serves POST /sauh/launch, which creates and starts a guest from an image in one task. It completes a
+// request with an ID, a node, a storage, a pool and a network, and hands it to agent/admin/launch on that node.
 //
 // Invariant: the guest passes the ordinary create route's checks as the caller before a task starts. Only two things
 // are allowed beyond that route: fetching a catalog image, and an HA resource for the new guest. Start reading at
@@ -150,7 +150,7 @@ func (h *Handler) admit(
 		if admitted, err = h.admission.Admit(ctx, r.send, r.kind, params); err == nil {
 			return admitted, release, nil
 		}
-		defer release() // until then, the next reservation skips this ID
+		defer release() // hold the ID until admit returns, so that the next reservation skips it
 		if !h.admission.NeedsOtherID(err) {
 			break
 		}

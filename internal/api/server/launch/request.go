@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// noNetwork as the network gives a guest without a NIC.
+	// noNetwork is the value of the parameter network for a guest without a NIC.
 	noNetwork = "none"
 	// defaultUser is the account in a VM whose image names none.
 	defaultUser = "cloud"
@@ -30,7 +30,8 @@ const (
 	minDiskGiB, maxDiskGiB          = 0.01, 1 << 20
 )
 
-// request is a launch while its choices are made. storage and network are "" until then.
+// request is a request to launch (create and start) a guest, with the choices made for it so far. storage and network
+// are "" until they are chosen.
 type request struct {
 	*rest.Call
 	send rest.Sender
@@ -84,7 +85,7 @@ func (r *request) hasUserData() bool {
 	return custom.User != ""
 }
 
-// checkLogin refuses a login that the guest would not get.
+// checkLogin refuses login parameters that would have no effect in the guest.
 func (r *request) checkLogin() error {
 	const replaced = "custom user data replaces %s; omit it here, and put it in the snippet"
 	user, hasUser := r.config["ciuser"]
@@ -153,8 +154,8 @@ func (r *request) readSizes() (err error) {
 // readConfig accepts only guest options, so that an entry cannot turn the creation into a restore.
 func (r *request) readConfig() error {
 	r.config = map[string]string{}
-	later := []string{"template", "lock", "protection"} // they would keep a failed launch from removing its guest
-	instead := map[string]string{
+	postLaunchKeys := []string{"template", "lock", "protection"} // they would keep a failed launch from removing its guest
+	replacementParams := map[string]string{
 		r.disk: "storage and disk", "sshkeys": "ssh-public-keys", "cipassword": "password", "memory": "memory",
 	}
 	for i, entry := range r.Args.List("config") {
@@ -166,10 +167,10 @@ func (r *request) readConfig() error {
 			return rest.InvalidParam("config",
 				"a %s has no option %q; use the keys of a guest's configuration, such as onboot or tags",
 				r.kind.Noun(), key)
-		case !pveconf.KeysOf(r.kind).Settable(key) || slices.Contains(later, key):
+		case !pveconf.KeysOf(r.kind).Settable(key) || slices.Contains(postLaunchKeys, key):
 			return rest.InvalidParam("config", "%q cannot be set when a %s is launched", key, r.kind.Noun())
-		case instead[key] != "":
-			return rest.InvalidParam("config", "%s cannot be set this way; use the parameter %s", key, instead[key])
+		case replacementParams[key] != "":
+			return rest.InvalidParam("config", "%s cannot be set this way; use the parameter %s", key, replacementParams[key])
 		}
 		r.config[key] = value
 	}

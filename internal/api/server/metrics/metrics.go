@@ -29,7 +29,7 @@ func (h *Handler) Routes() []rest.Route {
 		return nil
 	}
 	history := func(
-		path string, do func(ctx context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error),
+		path string, do func(ctx context.Context, c *rest.Call, f rrd.Frame, useMax bool) ([]rrd.Row, error),
 		more ...string,
 	) rest.Route {
 		frames := rest.OneOf("timeframe", append([]string{"hour", "day", "week", "month", "year"}, more...)...)
@@ -40,25 +40,25 @@ func (h *Handler) Routes() []rest.Route {
 	}
 	return []rest.Route{
 		metrics,
-		history("", func(_ context.Context, _ *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
-			return h.measurements.NodeHistory(f, greatest), nil
+		history("", func(_ context.Context, _ *rest.Call, f rrd.Frame, useMax bool) ([]rrd.Row, error) {
+			return h.measurements.NodeHistory(f, useMax), nil
 		}, "decade", "minute"),
 		history("/qemu/{vmid}", h.guestHistory, "minute"),
 		history("/lxc/{vmid}", h.guestHistory, "minute"),
 		history("/storage/{storage}", func(
-			_ context.Context, c *rest.Call, f rrd.Frame, greatest bool,
+			_ context.Context, c *rest.Call, f rrd.Frame, useMax bool,
 		) ([]rrd.Row, error) {
-			return h.measurements.StorageHistory(c.Args["storage"], f, greatest)
+			return h.measurements.StorageHistory(c.Args["storage"], f, useMax)
 		}, "minute"),
 	}
 }
 
-func (h *Handler) guestHistory(ctx context.Context, c *rest.Call, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
+func (h *Handler) guestHistory(ctx context.Context, c *rest.Call, f rrd.Frame, useMax bool) ([]rrd.Row, error) {
 	id, err := h.checkOwner(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return h.measurements.GuestHistory(id, f, greatest), nil
+	return h.measurements.GuestHistory(id, f, useMax), nil
 }
 
 func historyRows(rows []rrd.Row) []rest.Object {

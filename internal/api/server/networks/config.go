@@ -58,10 +58,10 @@ func (h *Config) Routes() []rest.Route {
 	routes := []rest.Route{
 		rest.Handle("GET /cluster/sdn", rest.Index("/cluster/sdn")),
 		rest.Handle("PUT /cluster/sdn", func(ctx context.Context, c *rest.Call) (any, error) {
-			return h.sdn.ApplySDN(ctx, c.Args[token], releases(c))
+			return h.sdn.ApplySDN(ctx, c.Args[token], releasesLock(c))
 		}, lock, release),
 		rest.Handle("POST /cluster/sdn/rollback", func(ctx context.Context, c *rest.Call) (any, error) {
-			return nil, h.sdn.RollBackSDN(ctx, c.Args[token], releases(c))
+			return nil, h.sdn.RollBackSDN(ctx, c.Args[token], releasesLock(c))
 		}, lock, release),
 		rest.Handle("POST /cluster/sdn/lock", func(ctx context.Context, c *rest.Call) (any, error) {
 			return h.sdn.LockSDN(ctx, c.Args.Bool("allow-pending"))
@@ -89,7 +89,7 @@ func (h *Config) Routes() []rest.Route {
 	return routes
 }
 
-func releases(c *rest.Call) bool { return c.Args["release-lock"] != "0" }
+func releasesLock(c *rest.Call) bool { return c.Args["release-lock"] != "0" }
 
 func (h *Config) changes(context.Context, *rest.Call) (any, error) {
 	st, err := h.sdn.SDNState()
@@ -125,13 +125,13 @@ type objects struct {
 	kind sdn.Kind
 }
 
-// viewed is an object in the view that the request asks for.
-type viewed struct {
+// viewedObject is an SDN object in the view that the request asks for, such as the running or the pending one.
+type viewedObject struct {
 	section pveconf.Section // its newest version in that view
 	row     rest.Object
 }
 
-func (o objects) view(c *rest.Call, k sdn.Kind) (out []viewed, err error) {
+func (o objects) view(c *rest.Call, k sdn.Kind) (out []viewedObject, err error) {
 	st, err := o.sdn.SDNState()
 	if err != nil {
 		return nil, err
@@ -141,7 +141,7 @@ func (o objects) view(c *rest.Call, k sdn.Kind) (out []viewed, err error) {
 	}
 	all, err := st.Compare(k)
 	for _, object := range all {
-		v := viewed{section: object.Pending, row: render(k, object.ID, object.Pending)}
+		v := viewedObject{section: object.Pending, row: render(k, object.ID, object.Pending)}
 		if object.State() == sdn.StateDeleted {
 			v.section = object.Running
 		}
@@ -156,7 +156,7 @@ func (o objects) view(c *rest.Call, k sdn.Kind) (out []viewed, err error) {
 	return out, err
 }
 
-func numeric() []string {
+func numericKeys() []string {
 	return strings.Fields("mtu tag vxlan-port snat vlanaware isolate-ports bridge-disable-mac-learning " + sdn.BindKey)
 }
 
@@ -167,7 +167,7 @@ func renderSettings(set sdn.Settings) rest.Object {
 			values[key] = v[0]
 		}
 	}
-	row := rest.SectionObject(values, numeric()...)
+	row := rest.SectionObject(values, numericKeys()...)
 	if len(set[sdn.RangeKey]) > 0 {
 		row[sdn.RangeKey] = set[sdn.RangeKey]
 	}
@@ -215,15 +215,15 @@ func vnetPath(vnet pveconf.Section) string {
 	return sdn.ACLPath(zone, vnet.ID)
 }
 
-func (o objects) find(c *rest.Call, k sdn.Kind) (viewed, error) {
+func (o objects) find(c *rest.Call, k sdn.Kind) (viewedObject, error) {
 	all, err := o.view(c, k)
 	if err != nil {
-		return viewed{}, err
+		return viewedObject{}, err
 	}
 	id := c.Args[k.String()]
-	i := slices.IndexFunc(all, func(v viewed) bool { return v.section.ID == id && belongs(c, k, v.section) })
+	i := slices.IndexFunc(all, func(v viewedObject) bool { return v.section.ID == id && belongs(c, k, v.section) })
 	if i < 0 {
-		return viewed{}, sdn.NotFound(k, id)
+		return viewedObject{}, sdn.NotFound(k, id)
 	}
 	return all[i], nil
 }
@@ -336,7 +336,7 @@ func (o objects) create(ctx context.Context, c *rest.Call) (any, error) {
 func (o objects) edit(ctx context.Context, c *rest.Call, change func(f *sdn.Files, id string) error) error {
 	id := c.Args[o.kind.String()]
 	return o.sdn.EditSDN(ctx, c.Args[token], o.kind, id, func(f *sdn.Files) error {
-		if o.kind == sdn.ZoneKind { // the schema has its permission
+		if o.kind == sdn.ZoneKind { // the schema has already checked the permission on a zone
 			return change(f, id)
 		}
 		zone, err := mayChange(c, f)

@@ -99,7 +99,7 @@ func (h *Forwards) add(ctx context.Context, c *rest.Call) (_ any, err error) {
 func (h *Forwards) remove(ctx context.Context, c *rest.Call) (any, error) {
 	protocol, port, all := c.Args["protocol"], int(c.Args.Int("port", 0)), h.forwards.Forwards()
 	i := slices.IndexFunc(all, func(f sdn.Forward) bool { return f.Protocol == protocol && f.Port == port })
-	// a refusal would name the guest
+	// Report the forward as missing, because a permission error would name the guest.
 	if i < 0 || c.Caller.NeedAny(guestPath(all[i].VMID), "VM.Audit", editNetwork) != nil {
 		return nil, rest.NotFoundf("%s port %d is not forwarded; see 'sauh net forward list'", protocol, port)
 	}

@@ -85,14 +85,14 @@ func (h *Host) certificates(context.Context, *rest.Call) (any, error) {
 		return nil, err
 	}
 	out := []rest.Object{certificateRow("pve-ssl.pem", cert)}
-	if own := h.host.OwnCertificate(); own != nil {
-		out = append(out, certificateRow(ownCertificate, own))
+	if custom := h.host.OwnCertificate(); custom != nil {
+		out = append(out, certificateRow(customCertificateFile, custom))
 	}
 	return out, nil
 }
 
-// ownCertificate is Proxmox VE's file name for the custom certificate.
-const ownCertificate = "pveproxy-ssl.pem"
+// customCertificateFile is Proxmox VE's file name for the custom certificate.
+const customCertificateFile = "pveproxy-ssl.pem"
 
 // setCertificate takes effect for the next connection, without a restart.
 func (h *Host) setCertificate(_ context.Context, c *rest.Call) (any, error) {
@@ -102,7 +102,7 @@ func (h *Host) setCertificate(_ context.Context, c *rest.Call) (any, error) {
 	if err := h.host.SetOwnCertificate(c.Args["certificates"], c.Args["key"]); err != nil {
 		return nil, err
 	}
-	return certificateRow(ownCertificate, h.host.OwnCertificate()), nil
+	return certificateRow(customCertificateFile, h.host.OwnCertificate()), nil
 }
 
 func certificateRow(file string, cert *x509.Certificate) rest.Object {

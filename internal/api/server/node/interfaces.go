@@ -52,17 +52,17 @@ func configRow(staged, current netconf.Interface, running api.Interface) rest.Ob
 		i.MTU = running.MTU
 	}
 	methods := map[bool]string{false: staged.Method, true: staged.Method6}
-	for six, before := range map[bool]string{false: current.Method, true: current.Method6} {
-		if methods[six] == "static" || methods[six] != cmp.Or(before, methods[six]) {
+	for isIPv6, before := range map[bool]string{false: current.Method, true: current.Method6} {
+		if methods[isIPv6] == "static" || methods[isIPv6] != cmp.Or(before, methods[isIPv6]) {
 			continue
 		}
 		for _, a := range running.Addresses {
-			if a.Addr().Is6() == six {
+			if a.Addr().Is6() == isIPv6 {
 				i.Addresses = append(i.Addresses, a)
 			}
 		}
 		for _, g := range running.Gateways {
-			if g.Is6() == six {
+			if g.Is6() == isIPv6 {
 				i.Gateways = append(i.Gateways, g)
 			}
 		}
@@ -105,21 +105,21 @@ func kernelRow(i api.Interface) rest.Object {
 		o["active"] = 1
 	}
 	for _, a := range i.Addresses {
-		six := family(a.Addr())
-		if o["address"+six] != nil {
+		suffix := familySuffix(a.Addr())
+		if o["address"+suffix] != nil {
 			continue // the row holds one address per family
 		}
-		o["method"+six] = "static"
+		o["method"+suffix] = "static"
 		if i.Leased {
-			o["method"+six] = "dhcp"
+			o["method"+suffix] = "dhcp"
 		}
-		o["address"+six], o["netmask"+six], o["cidr"+six] = a.Addr().String(), strconv.Itoa(a.Bits()), a.String()
-		if six != "" {
+		o["address"+suffix], o["netmask"+suffix], o["cidr"+suffix] = a.Addr().String(), strconv.Itoa(a.Bits()), a.String()
+		if suffix != "" {
 			o["families"] = []string{"inet", "inet6"}
 		}
 	}
 	for _, g := range i.Gateways {
-		o["gateway"+family(g)] = g.String()
+		o["gateway"+familySuffix(g)] = g.String()
 	}
 	switch i.Kind {
 	case "eth":
@@ -136,8 +136,8 @@ func kernelRow(i api.Interface) rest.Object {
 	return o
 }
 
-// family returns the key suffix for an address: "6" for IPv6.
-func family(a netip.Addr) string {
+// familySuffix returns the key suffix for an address: "6" for IPv6.
+func familySuffix(a netip.Addr) string {
 	if a.Is6() {
 		return "6"
 	}

@@ -58,7 +58,7 @@ func (h *Status) nodeStatus(ctx context.Context, _ *rest.Call) (any, error) {
 			"free": m.Root.Total - m.Root.Used,
 		},
 		"ksm": rest.Object{"shared": in.KSM.Saved},
-		// Clients take the API level from the second part.
+		// Clients take the API version from the second part.
 		"pveversion": "pve-manager/" + api.LevelVersion + "/" + render.RepoID(h.cluster.Version().Commit),
 		"sauh":       in.Version,
 		"kversion":   "Linux " + m.Kernel + " " + m.KernelBuild,

@@ -111,7 +111,7 @@ func row(e notify.Entry) rest.Object {
 		case k.Bool:
 			o[k.Name] = rest.Bit(e.Bool(k.Name))
 		case k.Name == "port":
-			o[k.Name], _ = strconv.Atoi(values[0]) // the status reports an invalid one
+			o[k.Name], _ = strconv.Atoi(values[0]) // the notification status reports an invalid number
 		default:
 			o[k.Name] = values[0]
 		}

@@ -104,19 +104,19 @@ func (h *Files) upload(w http.ResponseWriter, r *http.Request, c *rest.Call) err
 			if strings.EqualFold(r.Header.Get("Expect"), "100-continue") {
 				r.Body = http.NoBody // reading it would send 100 Continue
 			}
-			return afterBody(r, err)
+			return drainAndFail(r, err)
 		}
 	}
 	upid, err := h.receive(r, c)
 	if err != nil {
-		return afterBody(r, err)
+		return drainAndFail(r, err)
 	}
 	_, _ = io.Copy(io.Discard, r.Body) // the rest of a file that the task stopped reading
 	return rest.Reply(w, r, upid)
 }
 
-// afterBody drains the body and returns err, because many clients read the response only after sending everything.
-func afterBody(r *http.Request, err error) error {
+// drainAndFail drains the body and returns err, because many clients read the response only after sending everything.
+func drainAndFail(r *http.Request, err error) error {
 	_, _ = io.Copy(io.Discard, r.Body)
 	return err
 }
