@@ -42,9 +42,11 @@ type Program struct {
 	Name    string
 	Env     command.Env
 	Daemons daemon.Daemons
-	// Examine is used by `sauh doctor` while no agent runs. It may be nil.
+	// Examine runs the checks of `sauh doctor` on this machine while no agent (the per-node daemon) runs. It may be
+	// nil.
 	Examine cluster.Examiner
-	// EnterLabSystem is nil where the process must not be replaced, as in tests.
+	// EnterLabSystem re-executes the process in the Debian system that has the programs of the lab (the test cluster on
+	// one host). It is nil where the process must not be replaced, as in tests.
 	EnterLabSystem lab.EnterSystem
 }
 
@@ -62,26 +64,26 @@ func (p *Program) Run(ctx context.Context, args []string) int {
 	env.Stdin = command.CancelableReader(ctx, env.Stdin)
 	root.SetOut(env.Stdout)
 	root.SetErr(env.Stderr)
-	var noTopic error
+	var unknownTopicErr error
 	help := root.HelpFunc()
 	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
 		// cobra would show a group's help for any unknown subcommand.
 		if topic := cmd.Flags().Args(); cmd.HasSubCommands() && len(topic) > 0 && topic[0] != "help" {
-			noTopic = noCommand(cmd, topic[0])
+			unknownTopicErr = unknownCommandError(cmd, topic[0])
 			return
 		}
 		help(cmd, args)
 	})
 	err := ambiguous
 	if err == nil {
-		err = cmp.Or(root.ExecuteContext(ctx), noTopic)
+		err = cmp.Or(root.ExecuteContext(ctx), unknownTopicErr)
 	}
-	var program command.ExitStatus
+	var status command.ExitStatus
 	switch {
 	case err == nil:
 		return 0
-	case errors.As(err, &program):
-		return int(program)
+	case errors.As(err, &status):
+		return int(status)
 	}
 	fmt.Fprintln(env.Stderr, "sauh: "+output.Escape(errorMessage(err)))
 	if ctx.Err() != nil {
@@ -158,7 +160,7 @@ func (p *Program) root() *cobra.Command {
 	addWatch(env, root)
 	addCompletions(env, root, "")
 	addVerbAliases(root)
-	refuseUnknown(root)
+	rejectUnknownCommands(root)
 	root.Long = root.Short + ".\n\nExit status:\n" + exitStatuses
 	root.Version = env.Version.Version
 	root.SetVersionTemplate("sauh {{.Version}}\n")

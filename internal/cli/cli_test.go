@@ -30,14 +30,14 @@ import (
 	"sauh.dev/sauh/internal/testutil/golden"
 )
 
-// now is the time in all scripts, two hours after that of the fixed data.
+// now is the fixed time in all test scripts, two hours after the timestamps of the demo data.
 func now() time.Time { return time.Unix(demotest.Start+7200, 0).UTC() }
 
 func TestMain(m *testing.M) {
 	time.Local = time.UTC // backup names contain local times
 	run := func() { os.Exit(sauh()) }
 	names := map[string]func(){"sauh": run}
-	// the names of the compatibility links
+	// the Proxmox VE tools that sauh can be invoked as
 	for _, name := range []string{"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh"} {
 		names[name] = run
 	}
@@ -77,8 +77,8 @@ func sauh() int {
 	return m.Run(ctx, os.Args[1:])
 }
 
-// Each script in testdata has a real node, which the command "node" prepares. $WEBHOOK is the URL of a server that
-// accepts notifications.
+// Each script in testdata runs against a real node, which the script command "node" prepares. $WEBHOOK is the URL of a
+// server that accepts notifications.
 func TestCommands(t *testing.T) {
 	webhook := httptest.NewServer(&notifytest.Webhook{})
 	t.Cleanup(webhook.Close)

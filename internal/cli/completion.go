@@ -33,7 +33,7 @@ func completionCommand(env *command.Env) *cobra.Command {
 					if err := cmd.Root().GenBashCompletionV2(w, true); err != nil {
 						return err
 					}
-					// the names of the compatibility links
+					// Also complete under the names of the Proxmox VE tools, which are symlinks to sauh.
 					_, err := fmt.Fprintf(w, "complete -o default -F __start_sauh %s\n",
 						strings.Join(pve.Programs(), " "))
 					return err
@@ -50,7 +50,7 @@ func completionCommand(env *command.Env) *cobra.Command {
 	}
 }
 
-// completionTimeout bounds how long Tab completion waits for the agent.
+// completionTimeout bounds how long Tab completion waits for the agent (the per-node daemon).
 const completionTimeout = time.Second
 
 // lister returns the completions for one position in a command line. args are the preceding arguments, and word is the
@@ -80,9 +80,9 @@ func addCompletions(env *command.Env, cmd *cobra.Command, path string) {
 		return
 	}
 	cmd.ValidArgsFunction = func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
-		last := strings.HasSuffix(arguments[len(arguments)-1], "...]") ||
+		variadic := strings.HasSuffix(arguments[len(arguments)-1], "...]") ||
 			strings.HasSuffix(arguments[len(arguments)-1], "...")
-		if len(args) >= len(arguments) && !last {
+		if len(args) >= len(arguments) && !variadic {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
 		name := strings.Trim(arguments[min(len(args), len(arguments)-1)], "[].")
@@ -130,8 +130,8 @@ func words(list ...string) lister {
 	return func(context.Context, *client.Client, []string, string) ([]string, error) { return list, nil }
 }
 
-// each turns a list method of the client into a lister.
-func each[T any](all func(*client.Client, context.Context) ([]T, error), name func(T) string) lister {
+// listerFor turns a list method of the client into a lister. name returns the completion for one item.
+func listerFor[T any](all func(*client.Client, context.Context) ([]T, error), name func(T) string) lister {
 	return func(ctx context.Context, c *client.Client, _ []string, _ string) ([]string, error) {
 		list, err := all(c, ctx)
 		out := make([]string, 0, len(list))
@@ -176,8 +176,8 @@ func commaList(list lister) lister {
 	}
 }
 
-// described appends a description to a completion, for shells that show one.
-func described(name, description string) string {
+// withDescription appends a description to a completion, for shells that show one.
+func withDescription(name, description string) string {
 	if description == "" {
 		return name
 	}

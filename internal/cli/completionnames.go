@@ -57,13 +57,13 @@ func argumentLister(path, name string) lister {
 	case "realm set NAME", "realm remove NAME", "realm sync NAME":
 		return realmNames()
 	case "realm job set ID", "realm job remove ID":
-		return each((*client.Client).SyncJobs, func(j api.RealmSyncJob) string { return described(j.ID, j.Realm) })
+		return listerFor((*client.Client).SyncJobs, func(j api.RealmSyncJob) string { return withDescription(j.ID, j.Realm) })
 	case "role set NAME", "role remove NAME":
 		return roleNames()
 	case "pool list NAME", "pool add NAME", "pool take NAME", "pool remove NAME":
 		return poolNames()
 	case "acl add PATH", "acl remove PATH":
-		return union(words("/", "/vms", "/storage", "/nodes", "/pool", "/access"), prefixed("/vms/", guestNumbers()),
+		return union(words("/", "/vms", "/storage", "/nodes", "/pool", "/access"), prefixed("/vms/", guestIDs()),
 			prefixed("/storage/", storageNames()),
 			prefixed("/nodes/", nodeNames()), prefixed("/pool/", poolNames()))
 	}
@@ -83,7 +83,7 @@ func argumentLister(path, name string) lister {
 
 // flagLister returns the lister for a flag's value, or nil.
 func flagLister(path, name string) lister {
-	if path+" "+name == "storage add rbd pool" { // elsewhere it is a ZFS pool or a new pool
+	if path+" "+name == "storage add rbd pool" { // for other commands, --pool is not an existing Ceph pool
 		return cephPoolNames
 	}
 	if strings.HasPrefix(path, "ct push") { // --user names a user in the container
@@ -105,7 +105,7 @@ func flagLister(path, name string) lister {
 		"nodes":   commaList(nodeNames()),
 		"storage": storageNames(), "targetstorage": storageNames(), "statestorage": storageNames(),
 		"storages": commaList(storageNames()),
-		"guests":   commaList(guestNumbers()), "resources": commaList(resourceNames()),
+		"guests":   commaList(guestIDs()), "resources": commaList(resourceNames()),
 		"groups": commaList(groupNames()),
 		"format": words("raw", "qcow2"), "convergence": words("throttle", "postcopy", "none"),
 		"migration-type": words("secure", "insecure"),
@@ -114,14 +114,14 @@ func flagLister(path, name string) lister {
 	}[name]
 }
 
-// guestNumbers lists the guests of the given kinds, or all.
-func guestNumbers(kinds ...model.GuestKind) lister {
-	return each(func(c *client.Client, ctx context.Context) ([]model.Guest, error) {
+// guestIDs lists the IDs of the guests of the given kinds, or of all guests.
+func guestIDs(kinds ...model.GuestKind) lister {
+	return listerFor(func(c *client.Client, ctx context.Context) ([]model.Guest, error) {
 		all, err := c.Guests(ctx)
 		other := func(g model.Guest) bool { return len(kinds) > 0 && !slices.Contains(kinds, g.Kind()) }
 		return slices.DeleteFunc(all, other), err
 	}, func(g model.Guest) string {
-		return described(g.VMID.String(), strings.TrimSpace(fmt.Sprintf("%s %s on %s", g.Name, g.Status, g.Node)))
+		return withDescription(g.VMID.String(), strings.TrimSpace(fmt.Sprintf("%s %s on %s", g.Name, g.Status, g.Node)))
 	})
 }
 
@@ -129,15 +129,15 @@ func guestNumbers(kinds ...model.GuestKind) lister {
 func guestsOf(path string) lister {
 	switch group, verb, _ := strings.Cut(path, " "); {
 	case group == "ct", group == "pct":
-		return guestNumbers(model.CT)
+		return guestIDs(model.CT)
 	case group == "qm", group == "vm" && !strings.HasPrefix(verb, "bulk "):
-		return guestNumbers(model.VM)
+		return guestIDs(model.VM)
 	}
-	return guestNumbers()
+	return guestIDs()
 }
 
 func resourceNames() lister {
-	return union(prefixed("vm:", guestNumbers(model.VM)), prefixed("ct:", guestNumbers(model.CT)))
+	return union(prefixed("vm:", guestIDs(model.VM)), prefixed("ct:", guestIDs(model.CT)))
 }
 
 // templateNames is volumeNames for container templates.
@@ -149,56 +149,56 @@ func templateNames(ctx context.Context, c *client.Client, args []string, word st
 }
 
 func networkNames() lister {
-	return each((*client.Client).Networks, func(n api.GuestNetwork) string { return described(n.Name, n.Subnet) })
+	return listerFor((*client.Client).Networks, func(n api.GuestNetwork) string { return withDescription(n.Name, n.Subnet) })
 }
 
-// nodeNames reads only the store, because querying offline nodes would be slow.
+// nodeNames reads only the store (the cluster's etcd), because querying offline nodes would be slow.
 func nodeNames() lister {
-	return each(func(c *client.Client, ctx context.Context) ([]api.NodeStatus, error) {
+	return listerFor(func(c *client.Client, ctx context.Context) ([]api.NodeStatus, error) {
 		st, err := c.ClusterStatus(ctx)
 		return st.Nodes, err
-	}, func(n api.NodeStatus) string { return described(n.Name, cluster.NodeState(n)) })
+	}, func(n api.NodeStatus) string { return withDescription(n.Name, cluster.NodeState(n)) })
 }
 
 // interfaceNames lists the interfaces of the local node.
 func interfaceNames() lister {
-	return each(func(c *client.Client, ctx context.Context) ([]client.Interface, error) {
+	return listerFor(func(c *client.Client, ctx context.Context) ([]client.Interface, error) {
 		return c.Interfaces(ctx, client.LocalNode)
-	}, func(i client.Interface) string { return described(fmt.Sprint(i["iface"]), fmt.Sprint(i["type"])) })
+	}, func(i client.Interface) string { return withDescription(fmt.Sprint(i["iface"]), fmt.Sprint(i["type"])) })
 }
 
 func storageNames() lister {
-	return each(func(c *client.Client, ctx context.Context) ([]api.StorageInfo, error) {
+	return listerFor(func(c *client.Client, ctx context.Context) ([]api.StorageInfo, error) {
 		return c.Storages(ctx, client.LocalNode)
 	},
-		func(s api.StorageInfo) string { return described(s.Storage, s.Type) })
+		func(s api.StorageInfo) string { return withDescription(s.Storage, s.Type) })
 }
 
 func taskNames() lister {
-	return each(func(c *client.Client, ctx context.Context) ([]model.Task, error) {
+	return listerFor(func(c *client.Client, ctx context.Context) ([]model.Task, error) {
 		return c.Tasks(ctx, client.LocalNode)
 	},
-		func(t model.Task) string { return described(t.UPID, output.TaskState(t)) })
+		func(t model.Task) string { return withDescription(t.UPID, output.TaskState(t)) })
 }
 
 func userNames() lister {
-	return each((*client.Client).Users, func(u client.User) string { return described(u.ID, u.Comment) })
+	return listerFor((*client.Client).Users, func(u client.User) string { return withDescription(u.ID, u.Comment) })
 }
 
 func groupNames() lister {
-	return each((*client.Client).Groups, func(g client.Group) string { return described(g.Name, g.Comment) })
+	return listerFor((*client.Client).Groups, func(g client.Group) string { return withDescription(g.Name, g.Comment) })
 }
 
 func realmNames() lister {
-	return each((*client.Client).Realms, func(r api.Realm) string { return described(r.Name, r.Comment) })
+	return listerFor((*client.Client).Realms, func(r api.Realm) string { return withDescription(r.Name, r.Comment) })
 }
 
 func roleNames() lister {
-	return each((*client.Client).Roles, func(r client.Role) string { return r.Name })
+	return listerFor((*client.Client).Roles, func(r client.Role) string { return r.Name })
 }
 
 func poolNames() lister {
-	return each((*client.Client).Pools, func(p client.Pool) string { return described(p.Name, p.Comment) })
+	return listerFor((*client.Client).Pools, func(p client.Pool) string { return withDescription(p.Name, p.Comment) })
 }
 
 func cephPoolNames(ctx context.Context, c *client.Client, _ []string, _ string) ([]string, error) {
@@ -218,15 +218,15 @@ func cephPoolNames(ctx context.Context, c *client.Client, _ []string, _ string) 
 }
 
 func jobNames() lister {
-	return each((*client.Client).Replications, func(r api.Replication) string {
-		return described(r.ID, r.Source+" to "+r.Target)
+	return listerFor((*client.Client).Replications, func(r api.Replication) string {
+		return withDescription(r.ID, r.Source+" to "+r.Target)
 	})
 }
 
 func methodNames() lister {
-	return each((*client.Client).FenceMethods, func(f api.HAFenceMethod) string {
+	return listerFor((*client.Client).FenceMethods, func(f api.HAFenceMethod) string {
 		_, name, _ := strings.Cut(f.Method, ": ")
-		return described(name, f.Node)
+		return withDescription(name, f.Node)
 	})
 }
 
@@ -234,7 +234,7 @@ func ruleNames(ctx context.Context, c *client.Client, _ []string, _ string) ([]s
 	rules, err := c.Rules(ctx)
 	var out []string
 	for _, r := range rules.List {
-		out = append(out, described(r.ID, r.Type))
+		out = append(out, withDescription(r.ID, r.Type))
 	}
 	return out, err
 }
@@ -251,7 +251,7 @@ func tokenNames(ctx context.Context, c *client.Client, _ []string, _ string) ([]
 			return nil, err
 		}
 		for _, t := range tokens {
-			out = append(out, described(u.ID+"!"+t.Name, t.Comment))
+			out = append(out, withDescription(u.ID+"!"+t.Name, t.Comment))
 		}
 	}
 	return out, nil
@@ -271,7 +271,7 @@ func volumeNames(ctx context.Context, c *client.Client, args []string, word stri
 	volumes, err := c.Content(ctx, client.LocalNode, storage)
 	var out []string
 	for _, v := range volumes {
-		out = append(out, described(v.ID, units.FormatBytes(v.Size)))
+		out = append(out, withDescription(v.ID, units.FormatBytes(v.Size)))
 	}
 	return out, err
 }
@@ -284,13 +284,13 @@ func backupNames(ctx context.Context, c *client.Client, _ []string, word string)
 	all, _, err := c.Backups(ctx, f)
 	var out []string
 	for _, b := range all {
-		out = append(out, described(b.ID, b.Notes))
+		out = append(out, withDescription(b.ID, b.Notes))
 	}
 	return out, err
 }
 
-// ofGuest calls list for the guest in the first argument.
-func ofGuest[T any](
+// queryGuest calls list for the guest whose ID is the first argument.
+func queryGuest[T any](
 	ctx context.Context, c *client.Client, args []string, list func(
 		c *client.Client, ctx context.Context, node string, id model.VMID,
 	) (T, error),
@@ -310,23 +310,23 @@ func ofGuest[T any](
 }
 
 func snapshotNames(ctx context.Context, c *client.Client, args []string, _ string) ([]string, error) {
-	list, err := ofGuest(ctx, c, args, (*client.Client).Snapshots)
+	list, err := queryGuest(ctx, c, args, (*client.Client).Snapshots)
 	var out []string
 	for _, s := range list {
 		if s.Name != "current" { // the running state, not a snapshot
-			out = append(out, described(s.Name, s.Description))
+			out = append(out, withDescription(s.Name, s.Description))
 		}
 	}
 	return out, err
 }
 
 func diskNames(ctx context.Context, c *client.Client, args []string, _ string) ([]string, error) {
-	cfg, err := ofGuest(ctx, c, args, (*client.Client).StoredConfig)
+	cfg, err := queryGuest(ctx, c, args, (*client.Client).StoredConfig)
 	var out []string
 	for _, key := range slices.Sorted(maps.Keys(cfg.Values)) {
 		if slices.Contains([]string{"virtio", "scsi", "sata", "ide", "efidisk", "tpmstate", "rootfs", "mp"},
 			strings.TrimRight(key, "0123456789")) {
-			out = append(out, described(key, cfg.Values[key]))
+			out = append(out, withDescription(key, cfg.Values[key]))
 		}
 	}
 	return out, err
@@ -349,7 +349,7 @@ func factorNames(ctx context.Context, c *client.Client, args []string, _ string)
 	list, err := c.Factors(ctx, args[0])
 	var out []string
 	for _, f := range list {
-		out = append(out, described(f.ID, f.Description))
+		out = append(out, withDescription(f.ID, f.Description))
 	}
 	return out, err
 }

@@ -59,10 +59,11 @@ func addVerbAliases(cmd *cobra.Command) {
 	}
 }
 
-// refuseUnknown makes every group below cmd reject unknown subcommands. By default, cobra prints the help and succeeds.
-func refuseUnknown(cmd *cobra.Command) {
+// rejectUnknownCommands makes every group below cmd reject unknown subcommands. By default, cobra prints the help and
+// succeeds.
+func rejectUnknownCommands(cmd *cobra.Command) {
 	for _, sub := range cmd.Commands() {
-		refuseUnknown(sub)
+		rejectUnknownCommands(sub)
 	}
 	if !cmd.HasSubCommands() || cmd.Runnable() {
 		return
@@ -73,13 +74,13 @@ func refuseUnknown(cmd *cobra.Command) {
 		case len(args) > 0 && args[0] == "help": // 'qm help start'
 			return showHelp(cmd, args[1:])
 		case len(args) > 0:
-			return noCommand(cmd, args[0])
+			return unknownCommandError(cmd, args[0])
 		}
 		return cmd.Help()
 	}
 }
 
-func noCommand(group *cobra.Command, name string) error {
+func unknownCommandError(group *cobra.Command, name string) error {
 	suggestions := nestedCommands(group, name)
 	if suggestions == nil {
 		suggestions = command.SimilarCommands(group, name)
@@ -113,10 +114,10 @@ func helpCommand() *cobra.Command {
 
 // showHelp prints the help of a command below group.
 func showHelp(group *cobra.Command, args []string) error {
-	about, rest, err := group.Find(args)
+	topic, rest, err := group.Find(args)
 	if err != nil || len(rest) > 0 {
-		return noCommand(about, append(rest, args...)[0])
+		return unknownCommandError(topic, append(rest, args...)[0])
 	}
-	about.InitDefaultHelpFlag()
-	return about.Help()
+	topic.InitDefaultHelpFlag()
+	return topic.Help()
 }

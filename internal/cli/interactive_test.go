@@ -88,13 +88,13 @@ func TestCommandWaitsForAgentToRejoinCluster(t *testing.T) {
 	}
 }
 
-// quiet signals that a stream is waiting for events.
-type quiet struct {
+// idleEvents has no events. It sends on called when a stream starts to wait for one.
+type idleEvents struct {
 	api.Events
 	called chan struct{}
 }
 
-func (q quiet) Next() <-chan struct{} {
+func (q idleEvents) Next() <-chan struct{} {
 	select {
 	case q.called <- struct{}{}:
 	default:
@@ -104,7 +104,7 @@ func (q quiet) Next() <-chan struct{} {
 
 func TestCtrlCEndsEventStreamWithoutError(t *testing.T) {
 	b, called := demotest.New(t).Backend, make(chan struct{}, 1)
-	b.Events = quiet{b.Events, called}
+	b.Events = idleEvents{b.Events, called}
 	m, _, errOut := newProgram(t, server.New(b, server.Options{}), 0)
 	ctx, interrupt := context.WithCancel(t.Context())
 	defer interrupt()

@@ -35,7 +35,7 @@ type scriptNode struct {
 	reports *demotest.HAReports
 
 	mu      sync.Mutex
-	handler http.Handler // nil after a change
+	handler http.Handler // nil after a change of the backend
 }
 
 func (n *scriptNode) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -153,7 +153,7 @@ func (n *scriptNode) prepare(ts *testscript.TestScript, command string, args []s
 		} {
 			n.Delete(key)
 		}
-	case "removable": // a lease that would have to expire first lasts for an hour
+	case "removable": // a lease that the removal had to wait for would last an hour
 		n.Member.Removal.TakeoverDelay = 0
 	case "noquorum":
 		n.Store.SetQuorate(false)
@@ -202,7 +202,8 @@ func (n *scriptNode) prepare(ts *testscript.TestScript, command string, args []s
 	}
 }
 
-// launcher finds, places and authorizes like the node, but does not wait for a guest that has no operating system.
+// launcher resolves the image, places the guest and checks permissions like the real node, but does not wait for the
+// guest, which has no operating system.
 type launcher struct {
 	api.Launcher
 	n *demotest.Node
@@ -239,7 +240,7 @@ func (e repositoryEngine) List(ctx context.Context, at backup.Location) ([]backu
 	}}, nil
 }
 
-// repositories records the secrets of storages, where a node would connect to the repository and hide them.
+// repositories records the secrets of storages. A real node would connect to the repository and never return them.
 type repositories struct {
 	api.Storages
 	n *demotest.Node

@@ -16,13 +16,13 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-// app is an authenticator app: it reads the URI from the screen and types the current code.
-type app struct {
+// authenticatorApp is an authenticator app: it reads the URI from the screen and types the current code.
+type authenticatorApp struct {
 	screen *bytes.Buffer
 	typed  *strings.Reader
 }
 
-func (a *app) Read(p []byte) (int, error) {
+func (a *authenticatorApp) Read(p []byte) (int, error) {
 	if a.typed == nil {
 		uri, _, _ := strings.Cut(a.screen.String(), "\n")
 		totp, err := access.ParseTOTP(uri)
@@ -52,7 +52,7 @@ func TestAddingAuthenticatorAppRequiresItsCode(t *testing.T) {
 	run := func(args ...string) (int, string) {
 		var out, errOut bytes.Buffer
 		m := &Program{Env: command.Env{
-			Stdin: &app{screen: &out}, Stdout: &out, Stderr: &errOut, Now: time.Now,
+			Stdin: &authenticatorApp{screen: &out}, Stdout: &out, Stderr: &errOut, Now: time.Now,
 			Getenv: func(name string) string { return map[string]string{"SAUH_SOCKET": socket}[name] },
 		}}
 		status := m.Run(t.Context(), args)

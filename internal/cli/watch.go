@@ -22,12 +22,12 @@ import (
 const (
 	// defaultWatchInterval applies to --watch without a value.
 	defaultWatchInterval = 2 * time.Second
-	// minWatchInterval keeps a typo from overloading the agent.
+	// minWatchInterval keeps a typo from overloading the agent (the per-node daemon).
 	minWatchInterval = 200 * time.Millisecond
 )
 
-// watchable returns the verbs that show changing state.
-func watchable() []string {
+// watchableVerbs returns the names of the commands that show changing state.
+func watchableVerbs() []string {
 	return []string{"list", "status", "health", "pending", "content", "snapshots", "explain", "doctor"}
 }
 
@@ -38,7 +38,7 @@ func addWatch(env *command.Env, cmd *cobra.Command) {
 			addWatch(env, sub)
 		}
 	}
-	if cmd.RunE == nil || cmd.Flags().Lookup("output") == nil || !slices.Contains(watchable(), cmd.Name()) {
+	if cmd.RunE == nil || cmd.Flags().Lookup("output") == nil || !slices.Contains(watchableVerbs(), cmd.Name()) {
 		return
 	}
 	every := cmd.Flags().Duration("watch", 0,
@@ -65,10 +65,10 @@ func addWatch(env *command.Env, cmd *cobra.Command) {
 
 // watch prints a command's output repeatedly: in place on a terminal, and otherwise one frame after another.
 type watch struct {
-	env    *command.Env
-	out    io.Writer
-	format string // the value of --output
-	seen   bool   // a frame has been shown
+	env        *command.Env
+	out        io.Writer
+	format     string // the value of --output
+	frameShown bool   // a frame has been shown
 }
 
 // run returns nil on Ctrl-C. A transient error is displayed like output, unless it occurs in the first frame.
@@ -83,7 +83,7 @@ func (w *watch) run(ctx context.Context, every time.Duration, once func() error)
 		case ctx.Err() != nil:
 			return nil
 		case err == nil, errors.As(err, &found): // `sauh doctor` reports findings in its exit status
-		case !w.seen || !isTransient(err):
+		case !w.frameShown || !isTransient(err):
 			return err
 		case w.format != "table":
 			fmt.Fprintln(w.env.Stderr, "sauh: "+output.Escape(errorMessage(err)))
@@ -94,7 +94,7 @@ func (w *watch) run(ctx context.Context, every time.Duration, once func() error)
 		if err := w.show(text); err != nil {
 			return err
 		}
-		w.seen = true
+		w.frameShown = true
 		select {
 		case <-ctx.Done():
 			return nil
@@ -116,8 +116,8 @@ func (w *watch) frame(once func() error) (string, error) {
 
 // isTransient reports whether a retry may succeed.
 func isTransient(err error) bool {
-	var lost *client.UnreachableError
-	return errors.As(err, &lost) || errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrNoQuorum)
+	var unreachable *client.UnreachableError
+	return errors.As(err, &unreachable) || errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrNoQuorum)
 }
 
 // Terminal control sequences: turn line wrapping off and on, move the cursor to the top, and erase below the cursor.
@@ -130,7 +130,7 @@ const (
 func (w *watch) show(text string) error {
 	fd, tty := output.Terminal(w.out)
 	if !tty || w.format != "table" {
-		if w.seen && text != "" {
+		if w.frameShown && text != "" {
 			text = map[string]string{"table": "\n", "yaml": "---\n"}[w.format] + text
 		}
 		_, err := io.WriteString(w.out, text) // a closed pipe stops the watch
@@ -142,7 +142,7 @@ func (w *watch) show(text string) error {
 		lines = lines[:height-1]
 	}
 	begin := toTop
-	if !w.seen {
+	if !w.frameShown {
 		begin += eraseBelow
 	}
 	_, err := io.WriteString(w.out,

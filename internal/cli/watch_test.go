@@ -19,8 +19,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// watched watches a command that prints its run number and returns each of ends in turn. Then it simulates Ctrl-C.
-func watched(t *testing.T, out io.Writer, format string, results ...error) (stderr string, err error) {
+// runWatch watches a command that prints its run number and returns each of results in turn. Then it simulates Ctrl-C.
+func runWatch(t *testing.T, out io.Writer, format string, results ...error) (stderr string, err error) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var errOut bytes.Buffer
@@ -52,7 +52,7 @@ func TestWatchRepeatsUntilCtrlC(t *testing.T) {
 		"yaml":  {"time 1\n---\ntime 3\n", "sauh: " + agentDown},
 	} {
 		var out bytes.Buffer
-		stderr, err := watched(t, &out, format, nil, unreachable, nil)
+		stderr, err := runWatch(t, &out, format, nil, unreachable, nil)
 		if diff := cmp.Diff(want, [2]string{out.String(), stderr}); diff != "" || err != nil {
 			t.Errorf("%s: %v %s", format, err, diff)
 		}
@@ -61,13 +61,13 @@ func TestWatchRepeatsUntilCtrlC(t *testing.T) {
 
 func TestWatchStopsOnPermanentError(t *testing.T) {
 	no := model.Errorf(model.ErrNotFound, "guest 999 does not exist")
-	if _, err := watched(t, io.Discard, "table", nil, no, nil); !errors.Is(err, no) {
+	if _, err := runWatch(t, io.Discard, "table", nil, no, nil); !errors.Is(err, no) {
 		t.Errorf("watch continues after %v", err)
 	}
-	if _, err := watched(t, io.Discard, "table", &client.UnreachableError{Err: io.EOF}, nil); err == nil {
+	if _, err := runWatch(t, io.Discard, "table", &client.UnreachableError{Err: io.EOF}, nil); err == nil {
 		t.Error("watch waits for an agent that never responded")
 	}
-	if _, err := watched(t, io.Discard, "table", command.ExitStatus(3), nil); err != nil {
+	if _, err := runWatch(t, io.Discard, "table", command.ExitStatus(3), nil); err != nil {
 		t.Errorf("findings of `sauh doctor` ended the watch: %v", err)
 	}
 }
@@ -78,7 +78,7 @@ func TestWatchRedrawsInPlaceAndFitsTerminal(t *testing.T) {
 		t.Fatal(err)
 	}
 	getenv := func(string) string { return "" }
-	if _, err := watched(t, output.Colored(slave, getenv), "table", nil, nil); err != nil {
+	if _, err := runWatch(t, output.Colored(slave, getenv), "table", nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	const head = "1970-01-01 00:00:00  (press Ctrl-C to exit)\x1b[K\r\n\x1b[K\r\n"

@@ -45,7 +45,7 @@ func (i *installation) writeFiles() error {
 		"/etc/default/grub.d/sauh.cfg":                i.grubSettings(),
 		"/etc/issue.d/sauh-setup.issue":               "Sauh is setting up this node. This takes a minute or two.\n\n",
 		"/etc/systemd/system/sauh-first-boot.service": firstBootUnit,
-		// Without this, a new fingerprint would appear below the old one.
+		// Clear the console first, or a new certificate fingerprint would appear below the old one.
 		"/etc/issue.d/00-clear.issue": "\x1b[H\x1b[J",
 	}
 	private := map[string]string{
@@ -79,7 +79,7 @@ func (i *installation) writeFiles() error {
 	return nil
 }
 
-// writeFile makes the file as readable as a new directory with dirMode.
+// writeFile creates missing directories with dirMode. The file is world-readable if dirMode is, and private otherwise.
 func writeFile(path, text string, dirMode fs.FileMode) error {
 	if err := os.MkdirAll(filepath.Dir(path), dirMode); err != nil {
 		return err
@@ -99,7 +99,8 @@ func (p *Plan) hosts() string {
 		p.Mgmt.Address.Addr(), names)
 }
 
-// interfaces has only the management address. `sauh init` adds the bridge and the cluster network.
+// interfaces returns /etc/network/interfaces with only the management address. `sauh init` adds the bridge and the
+// cluster network.
 func (p *Plan) interfaces() string {
 	family := "inet"
 	if p.Mgmt.Address.Addr().Is6() {
@@ -123,7 +124,8 @@ func (p *Plan) resolvConf() (text string) {
 	return text
 }
 
-// grubSettings never lets a menu wait for long: after a reset, the cluster is waiting for this node.
+// grubSettings returns the GRUB configuration. The menu timeout is short because, after a reset, the cluster is waiting
+// for this node.
 func (i *installation) grubSettings() string {
 	// In a VM, the kernel's test of the timer can panic if the host is busy, and systemd's SSH over VSOCK prints
 	// errors.

@@ -14,8 +14,8 @@ import (
 const (
 	// target is where the new system is mounted.
 	target = "/run/sauh-iso/target"
-	// pool is the new system's own package source; see packaging/iso.
-	pool = "/var/lib/sauh-packages"
+	// packagePool is the new system's local package repository; see packaging/iso.
+	packagePool = "/var/lib/sauh-packages"
 )
 
 // ErrUntouched marks a failure before the first write to the disk.
@@ -52,7 +52,7 @@ func (m Machine) Install(ctx context.Context, p *Plan, starting func(title strin
 		if err := s.do(ctx); err != nil && n == 0 {
 			return fmt.Errorf("%w; %w", err, ErrUntouched)
 		} else if err != nil {
-			_ = i.unmount(ctx) // for another attempt; it may not be mounted
+			_ = i.unmount(ctx) // so that another attempt can mount it; it may not be mounted
 			return fmt.Errorf("%s: %w", strings.ToLower(s.title[:1])+s.title[1:], err)
 		}
 	}
@@ -66,7 +66,7 @@ func (d Disk) partition(number int) string {
 	return fmt.Sprint(d.Path(), number)
 }
 
-// verify checks the medium, and then that the name still belongs to the disk that the user chose.
+// verify checks the medium's checksums, and then that the device name still belongs to the disk that the user chose.
 func (i *installation) verify(ctx context.Context) error {
 	err := i.run(ctx, []string{"env", "--chdir", Medium + "/sauh", "sha256sum", "--check", "--quiet", "SHA256SUMS"})
 	if err != nil {
@@ -92,7 +92,7 @@ func (i *installation) verify(ctx context.Context) error {
 
 // format creates the partitions for both BIOS and UEFI, so that the disk can move to a machine of the other kind.
 func (i *installation) format(ctx context.Context) (err error) {
-	// Without their signatures, LVM, ZFS and Ceph do not find the remains of the old partitions.
+	// Wipe the signatures of the old partitions too, so that LVM, ZFS and Ceph do not find their remains.
 	wipe := []string{"wipefs", "--all", "--force"}
 	for _, part := range i.Disk.Children {
 		wipe = append(wipe, part.Path())
@@ -134,8 +134,8 @@ func (i *installation) unpack(ctx context.Context) error {
 		bind("/dev", "/dev"), bind("/proc", "/proc"), bind("/sys", "/sys"), bind(Medium, "/mnt"))
 }
 
-// inside runs a program in the new system.
-func (i *installation) inside(ctx context.Context, input string, argv ...string) error {
+// runInTarget runs a program in a chroot of the new system.
+func (i *installation) runInTarget(ctx context.Context, input string, argv ...string) error {
 	_, err := i.Run(ctx, strings.NewReader(input), append([]string{"chroot", i.path(target)}, argv...)...)
 	return err
 }
@@ -148,13 +148,14 @@ func (i *installation) configure(ctx context.Context) error {
 	if i.Hashed {
 		chpasswd = append(chpasswd, "--encrypted")
 	}
-	if err := i.inside(ctx, "root:"+i.Password+"\n", chpasswd...); err != nil {
+	if err := i.runInTarget(ctx, "root:"+i.Password+"\n", chpasswd...); err != nil {
 		return err
 	}
-	return i.inside(ctx, "", "ssh-keygen", "-A")
+	return i.runInTarget(ctx, "", "ssh-keygen", "-A")
 }
 
-// installPackages installs the GRUB package of this firmware, so that updates also reach the boot loader.
+// installPackages installs Sauh and GRUB. It installs the GRUB package for this machine's firmware, so that updates
+// also reach the boot loader.
 func (i *installation) installPackages(ctx context.Context) error {
 	// The fallback path lets firmware that forgets boot entries, such as VirtualBox's, find the loader.
 	grub, answer := "grub-efi-amd64", "grub2/force_efi_extra_removable boolean true"
@@ -163,31 +164,31 @@ func (i *installation) installPackages(ctx context.Context) error {
 		grub, answer = "grub-pc", "grub-pc/install_devices multiselect "+i.stableName(ctx)
 		install = []string{"grub-install", "--target=i386-pc", i.Disk.Path()}
 	}
-	found, _ := filepath.Glob(i.path(target + pool + "/" + grub + "_*.deb")) // the pattern is valid
+	found, _ := filepath.Glob(i.path(target + packagePool + "/" + grub + "_*.deb")) // the pattern is valid
 	if len(found) != 1 {
 		return fmt.Errorf("the ISO has no package %s", grub)
 	}
-	if err := i.inside(ctx, grub+" "+answer+"\n", "debconf-set-selections"); err != nil {
+	if err := i.runInTarget(ctx, grub+" "+answer+"\n", "debconf-set-selections"); err != nil {
 		return err
 	}
-	if err := i.inside(ctx, "", "dpkg", "--install", "/mnt/sauh/sauh.deb",
-		pool+"/"+filepath.Base(found[0])); err != nil {
+	if err := i.runInTarget(ctx, "", "dpkg", "--install", "/mnt/sauh/sauh.deb",
+		packagePool+"/"+filepath.Base(found[0])); err != nil {
 		return err
 	}
-	err := i.inside(ctx, "", install...)
+	err := i.runInTarget(ctx, "", install...)
 	if err != nil && i.uefi { // some firmware refuses a new boot entry
-		err = i.inside(ctx, "", append(install, "--no-nvram")...)
+		err = i.runInTarget(ctx, "", append(install, "--no-nvram")...)
 	}
 	if err != nil {
 		return err
 	}
-	return i.inside(ctx, "", "update-grub")
+	return i.runInTarget(ctx, "", "update-grub")
 }
 
 // stableName returns a name of the disk that does not depend on the order of detection, if it has one. An update of
 // GRUB writes to that device.
 func (i *installation) stableName(ctx context.Context) string {
-	properties, _ := i.Properties(ctx, "block/"+i.Disk.Name) // without them, there is no such name
+	properties, _ := i.Properties(ctx, "block/"+i.Disk.Name) // on an error, fall back to the device path
 	links := strings.Fields(properties["DEVLINKS"])
 	slices.Sort(links)
 	for _, link := range links {

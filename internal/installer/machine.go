@@ -23,15 +23,16 @@ const (
 	// Medium is where the initramfs mounts the ISO.
 	Medium = "/run/sauh-iso/medium"
 
-	// packaging/iso knows the first two labels.
+	// The scripts in packaging/iso also use the first two labels.
 	mediumLabel = "SAUH_INSTALL"
 	rootLabel   = "sauh-root"
 	// unfinishedLabel names the root partition until the installation is complete.
 	unfinishedLabel = "sauh-unfinished"
-	// answerLabel is Proxmox VE's label for the file system with answer.toml, in either case.
+	// answerLabel is Proxmox VE's label for the file system with answer.toml. Letter case is ignored.
 	answerLabel = "proxmox-ais"
 
-	// minDiskBytes leaves some GiB for the store, logs and updates. VirtualBox's smallest suggestion is 8 GiB.
+	// minDiskBytes leaves some GiB for the store (the cluster's etcd), logs and updates. VirtualBox's smallest
+	// suggestion is 8 GiB.
 	minDiskBytes = 8 * units.GiB
 )
 
@@ -146,7 +147,8 @@ func (d Disk) String() string {
 
 // Check returns a *Problem if the system cannot be installed on d, which is one of the machine's disks.
 func (d Disk) Check(disks []Disk) error {
-	// With two installations, a reset could start the old node. Or the names have changed, and d holds guests' data.
+	// Refuse a second installation: a reset could boot the old one. Also, the device names may have changed, so that d
+	// is a disk with guests' data.
 	if other := slices.IndexFunc(disks, Disk.Installed); other >= 0 && !d.Installed() {
 		return problem("Sauh is installed on %[1]s; choose that disk, or remove it, or first erase it with "+
 			"'wipefs --all %[1]s' in the shell on Alt+F9", disks[other].Path())

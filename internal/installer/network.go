@@ -23,7 +23,7 @@ type NIC struct {
 	Connected bool
 }
 
-// NICs switches the machine's NICs on and lists them. A link takes some seconds to connect.
+// NICs brings the machine's NICs up and lists them. A link takes some seconds to connect.
 func (m Machine) NICs(ctx context.Context) (nics []NIC, err error) {
 	entries, err := os.ReadDir(m.path("/sys/class/net"))
 	for _, e := range entries {
@@ -123,7 +123,8 @@ func (m Machine) Connect(ctx context.Context, p *Plan) error {
 // keyLifetime covers a machine that waits overnight for its reboot.
 const keyLifetime = 24 * time.Hour
 
-// Join exchanges a member's root password for a join key, so the password is stored nowhere. It follows Connect.
+// Join exchanges a cluster member's root password for a join key, so the password is stored nowhere. Call Connect
+// first.
 func (m Machine) Join(ctx context.Context, p *Plan, r api.PasswordJoin) error {
 	key, err := m.FetchKey(ctx, r, keyLifetime)
 	if err != nil {

@@ -1,8 +1,9 @@
-// Package installer installs a node from the ISO onto a disk. Packages tui and answer fill in a [Plan], from a person
-// or from a file; [Machine.Install] carries it out. What `sauh init` does is left to that command, at the first boot.
+// Package installer installs a node from the ISO onto a disk. Packages tui and answer fill in a [Plan], interactively
+// or from a file; [Machine.Install] carries it out. The rest of the node's setup is left to `sauh init`, which runs at
+// the first boot.
 //
-// Invariants: only Install writes to a disk, and only to the plan's. It labels the file system last, so a disk with the
-// label holds a complete system.
+// Invariants: only Install writes to a disk, and only to the plan's disk. It labels the file system last, so a disk
+// with the label holds a complete system.
 package installer
 
 import (
@@ -32,7 +33,8 @@ type Plan struct {
 	// Serial is the serial port that gets a console, such as ttyS0, or "".
 	Serial string
 
-	// Cluster has no NIC if the node uses one network for everything.
+	// Mgmt and Cluster are the links to the two networks. Cluster has no NIC if the node uses one network for
+	// everything.
 	Mgmt, Cluster Link
 	// Gateway and DNS are optional.
 	Gateway, DNS netip.Addr
@@ -95,7 +97,7 @@ func (p *Plan) SetTimeZone(text string) error {
 	return nil
 }
 
-func reserved(addr netip.Addr) error {
+func reservedAddressError(addr netip.Addr) error {
 	return problem("%s is a loopback, link-local or other reserved address; use one of your network", addr)
 }
 
@@ -105,7 +107,7 @@ func parsePrefix(text string) (netip.Prefix, error) {
 	case err != nil || addr.Is4In6():
 		return netip.Prefix{}, problem("%q is not an address with its prefix length, such as 192.0.2.11/24", text)
 	case !addr.IsGlobalUnicast():
-		return netip.Prefix{}, reserved(addr)
+		return netip.Prefix{}, reservedAddressError(addr)
 	case prefix.Bits() == 0 || prefix.IsSingleIP():
 		return netip.Prefix{}, problem("/%d is not a usable prefix length; use that of the subnet, such as /24",
 			prefix.Bits())
@@ -125,7 +127,7 @@ func parseOptional(text string) (netip.Addr, error) {
 		return netip.Addr{}, problem("%q is not an IP address, such as 192.0.2.1", text)
 	}
 	if usable := addr.IsGlobalUnicast() || addr.Is6() && addr.IsLinkLocalUnicast(); !usable {
-		return netip.Addr{}, reserved(addr)
+		return netip.Addr{}, reservedAddressError(addr)
 	}
 	return addr, nil
 }
@@ -174,17 +176,19 @@ func (p *Plan) SetClusterName(text string) error {
 	return nil
 }
 
-// dnsName has a letter in its last label, unlike a mistyped IPv4 address.
+// dnsName matches a name with a letter in its last label, which excludes a mistyped IPv4 address.
 var dnsName = regexp.MustCompile(`^([\w-]{1,63}\.)*[\w-]{0,31}[A-Za-z][\w-]{0,31}\.?$`)
 
-// Member returns the host in a member's address, name or web UI URL. Call it after the addresses are set.
+// Member parses the address, name or web UI URL of a cluster member, and returns its host. Call it after the addresses
+// are set.
 func (p *Plan) Member(text string) (string, error) {
 	host := strings.Trim(strings.TrimPrefix(strings.TrimSpace(text), "https://"), "/")
 	if _, err := netip.ParseAddr(host); err != nil { // an IPv6 address can end like the port
 		host = strings.Trim(strings.TrimSuffix(host, ":8006"), "[]")
 	}
 	switch addr, err := netip.ParseAddr(host); {
-	case err != nil && !dnsName.MatchString(host): // the text is not shown: it may be a join key, or have a password
+	// the error omits the text, which may be a join key or contain a password
+	case err != nil && !dnsName.MatchString(host):
 		return "", problem("this is not a member's address; use the one on its console, such as 192.0.2.11")
 	case err == nil && (addr == p.Mgmt.Address.Addr() || addr == p.Cluster.Address.Addr()):
 		return "", problem("%s is this node's own address; use that of a node in the cluster", addr)

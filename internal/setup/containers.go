@@ -26,13 +26,14 @@ func (p *planner) containers(ctx context.Context) error {
 			return err
 		}
 	}
-	// A drop-in keeps this service from starting, but LXC may have been installed before Sauh.
+	// Sauh's systemd drop-in keeps lxc-net from starting, but LXC may have been installed before Sauh. Stop the service
+	// unless the machine has LXC containers of its own.
 	if own, _ := os.ReadDir(p.path("/var/lib/lxc")); len(own) == 0 &&
 		p.succeeds(ctx, "systemctl", "is-active", "lxc-net") {
 		p.run("systemctl", "stop", "lxc-net")
 	}
 	if !p.exists("/dev/loop-control") || !p.exists("/dev/fuse") {
-		p.optional("containers cannot start without the kernel modules loop and fuse", "modprobe", "-a", "loop", "fuse")
+		p.runOptional("containers cannot start without the kernel modules loop and fuse", "modprobe", "-a", "loop", "fuse")
 	}
 	missing := p.missingContainerPackages()
 	switch {
@@ -41,7 +42,7 @@ func (p *planner) containers(ctx context.Context) error {
 		p.warn("to run containers, install these packages: %s", strings.Join(missing, " "))
 	default:
 		install := "env DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-remove --no-install-recommends"
-		p.optional("to run containers, run 'apt-get update' and then 'sauh init' again",
+		p.runOptional("to run containers, run 'apt-get update' and then 'sauh init' again",
 			append(strings.Fields(install), missing...)...)
 	}
 	return nil
@@ -65,8 +66,8 @@ func (m Machine) missingContainerPackages() (missing []string) {
 	return missing
 }
 
-// optional adds a step that runs a program, and whose failure is a warning that ends with advice.
-func (p *planner) optional(advice string, argv ...string) {
+// runOptional adds a step that runs a program. Its failure is only a warning, which ends with advice.
+func (p *planner) runOptional(advice string, argv ...string) {
 	p.Steps = append(p.Steps, Step{Summary: "run " + strings.Join(argv, " "), do: func(ctx context.Context) error {
 		if _, err := p.Run(ctx, argv...); err != nil {
 			p.warn("%v; %s", err, advice)

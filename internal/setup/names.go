@@ -67,7 +67,8 @@ type hostEntry struct {
 	addresses []netip.Addr
 }
 
-// addTo moves the name, with its qualified forms, away from other addresses such as Debian's 127.0.1.1.
+// addTo returns the text of /etc/hosts with the entry in it. It moves the name, with its qualified forms, away from
+// other addresses such as Debian's 127.0.1.1.
 func (e hostEntry) addTo(hosts string) string {
 	var out strings.Builder
 	var moved []string

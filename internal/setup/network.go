@@ -23,8 +23,9 @@ type Network interface {
 
 const interfacesFile = "/etc/network/interfaces"
 
-// holder returns the interface that has addr, and the address with its prefix length. The name is "" if none has it.
-func holder(links []network.Interface, addr netip.Addr) (network.Interface, netip.Prefix) {
+// interfaceWith returns the interface that has addr, and the address with its prefix length. The name is "" if none has
+// it.
+func interfaceWith(links []network.Interface, addr netip.Addr) (network.Interface, netip.Prefix) {
 	for _, l := range links {
 		if at := indexOf(l.Addresses, addr); at >= 0 {
 			return l, l.Addresses[at]
@@ -37,8 +38,8 @@ func indexOf(addresses []netip.Prefix, addr netip.Addr) int {
 	return slices.IndexFunc(addresses, func(a netip.Prefix) bool { return a.Addr() == addr })
 }
 
-// staticHolder returns the interface that gets addr from the file at boot. The name is "" if none does.
-func staticHolder(c *netconf.Config, addr netip.Addr) netconf.Interface {
+// staticInterfaceWith returns the interface that gets addr from the file at boot. The name is "" if none does.
+func staticInterfaceWith(c *netconf.Config, addr netip.Addr) netconf.Interface {
 	for _, i := range c.Started() {
 		if indexOf(i.Addresses, addr) >= 0 {
 			return i
@@ -81,13 +82,13 @@ func (p *planner) network(context.Context) error {
 	}
 	mgmt, cluster := p.addresses()
 	for _, addr := range slices.Compact([]netip.Addr{mgmt, cluster}) {
-		if staticHolder(next, addr).Name == "" {
+		if staticInterfaceWith(next, addr).Name == "" {
 			p.warn("%s does not assign %s statically; make sure that this machine always has that address",
 				interfacesFile, addr)
 		}
 	}
 	switch {
-	case next.String() == parsed.String() && p.missing(p.links) == "":
+	case next.String() == parsed.String() && p.describeMissing(p.links) == "":
 		_, err := p.write(interfacesFile, next.String())
 		return err
 	case p.Member:
@@ -108,11 +109,11 @@ var autoconf = regexp.MustCompile(`(?m)^([ \t]*iface[ \t]+\S+[ \t]+inet6[ \t]+)a
 
 func (p *planner) checkAddresses() error {
 	mgmt, cluster := p.addresses()
-	mgmtNIC, subnet := holder(p.links, mgmt)
+	mgmtNIC, subnet := interfaceWith(p.links, mgmt)
 	if !subnet.IsValid() {
 		return model.Invalidf("mgmt", "no interface has the address %s; use one that 'ip address' shows", mgmt)
 	}
-	switch has, _ := holder(p.links, cluster); {
+	switch has, _ := interfaceWith(p.links, cluster); {
 	case p.ClusterNIC != "" && (p.ClusterNIC == mgmtNIC.Name || slices.Contains(mgmtNIC.Ports, p.ClusterNIC)):
 		return model.Invalidf("cluster-nic", "%s has the management address; use another NIC", p.ClusterNIC)
 	case has.Name == "" && p.ClusterNIC == "":
@@ -136,24 +137,25 @@ func (p *planner) checkAddresses() error {
 	return nil
 }
 
-// missing describes what the kernel's interfaces lack, or returns "".
-func (p *planner) missing(links []network.Interface) string {
+// describeMissing names the bridge and the addresses that the kernel's interfaces lack, or returns "".
+func (p *planner) describeMissing(links []network.Interface) string {
 	var out []string
 	if hostOf(links).Links[p.Bridge] != netconf.Bridge {
 		out = append(out, "the bridge "+p.Bridge)
 	}
 	mgmt, cluster := p.addresses()
 	for _, addr := range slices.Compact([]netip.Addr{mgmt, cluster}) {
-		if l, _ := holder(links, addr); l.Name == "" {
+		if l, _ := interfaceWith(links, addr); l.Name == "" {
 			out = append(out, "the address "+addr.String())
 		}
 	}
 	return strings.Join(out, " and ")
 }
 
-// checkForeignNetwork accepts a network that Sauh cannot edit if it needs no change.
+// checkForeignNetwork is for a machine whose network is not managed by ifupdown2, so that Sauh cannot edit it. It fails
+// unless the network needs no change.
 func (p *planner) checkForeignNetwork(manager ifupdown.Manager) error {
-	missing := p.missing(p.links)
+	missing := p.describeMissing(p.links)
 	switch {
 	case missing == "":
 		return nil
@@ -161,7 +163,7 @@ func (p *planner) checkForeignNetwork(manager ifupdown.Manager) error {
 		return fmt.Errorf("cannot create %s: %w", missing, manager.CheckSupported())
 	}
 	mgmt, _ := p.addresses()
-	nic, address := holder(p.links, mgmt)
+	nic, address := interfaceWith(p.links, mgmt)
 	advice := ""
 	if hostOf(p.links).Links[p.Bridge] == "" && nic.Kind != netconf.Bridge {
 		advice = fmt.Sprintf("; the bridge needs the port %s, the address %s, STP off and a forward delay of 0",
@@ -174,8 +176,8 @@ func (p *planner) checkForeignNetwork(manager ifupdown.Manager) error {
 // withBridge moves the management address into a new bridge, unless the bridge exists.
 func (p *planner) withBridge(c *netconf.Config) (*netconf.Config, error) {
 	mgmt, _ := p.addresses()
-	nic, static := staticHolder(c, mgmt), true
-	link, address := holder(p.links, mgmt)
+	nic, static := staticInterfaceWith(c, mgmt), true
+	link, address := interfaceWith(p.links, mgmt)
 	if nic.Name == "" {
 		nic.Name, nic.Kind, static = link.Name, link.Kind, false
 	}
@@ -191,13 +193,13 @@ func (p *planner) withBridge(c *netconf.Config) (*netconf.Config, error) {
 	case nic.Kind == netconf.Bridge:
 		return nil, model.Invalidf("bridge", "the management address is already on a bridge; use --bridge %s", nic.Name)
 	case !static:
-		return nil, notStatic(c, link, address)
+		return nil, notStaticError(c, link, address)
 	}
 	next, err := c.MoveToBridge(h, nic.Name, p.Bridge, p.attribute("/sys/class/net/"+nic.Name+"/address"))
 	return next, asFlag("bridge", err)
 }
 
-func notStatic(c *netconf.Config, link network.Interface, address netip.Prefix) error {
+func notStaticError(c *netconf.Config, link network.Interface, address netip.Prefix) error {
 	why := "is not a static address in " + interfacesFile
 	if i, _ := c.Interface(link.Name); i.Method == "dhcp" || i.Method6 == "dhcp" {
 		why = "comes from DHCP"
@@ -226,7 +228,7 @@ func (p *planner) withClusterAddress(c *netconf.Config) (*netconf.Config, error)
 	if cluster.Is6() {
 		key = "cidr6"
 	}
-	// The address of an earlier run may be corrected; any other is someone else's.
+	// The cluster address that an earlier run assigned may be replaced. Any other address on the NIC must stay.
 	var earlier struct{ Cluster, Mgmt string }
 	if _, err := p.readConfig(&earlier); err != nil {
 		return nil, err
@@ -260,7 +262,7 @@ func asFlag(flag string, err error) error {
 
 // reload writes the file only after the new configuration has taken effect, so a reboot undoes a failed attempt.
 func (p *planner) reload(ctx context.Context, current, next *netconf.Config) error {
-	if err := p.unchanged(interfacesFile, current.String()); err != nil {
+	if err := p.checkUnchanged(interfacesFile, current.String()); err != nil {
 		return err
 	}
 	if err := p.Network.Check(ctx, next); err != nil {
@@ -287,7 +289,7 @@ func (p *planner) verifyNetwork(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if missing := p.missing(links); missing != "" {
+	if missing := p.describeMissing(links); missing != "" {
 		return fmt.Errorf("ifupdown2 did not create %s", missing)
 	}
 	// An IPv6 default route may come from a router advertisement, which takes a while.

@@ -77,10 +77,10 @@ const (
 
 // routedAddress returns the first address of the interface with the default route, preferably an IPv4 address.
 func routedAddress(links []network.Interface) string {
-	for _, four := range []bool{true, false} {
+	for _, ipv4 := range []bool{true, false} {
 		for _, l := range links {
-			routed := slices.ContainsFunc(l.Gateways, func(g netip.Addr) bool { return g.Is4() == four })
-			at := slices.IndexFunc(l.Addresses, func(a netip.Prefix) bool { return a.Addr().Is4() == four })
+			routed := slices.ContainsFunc(l.Gateways, func(g netip.Addr) bool { return g.Is4() == ipv4 })
+			at := slices.IndexFunc(l.Addresses, func(a netip.Prefix) bool { return a.Addr().Is4() == ipv4 })
 			if routed && at >= 0 {
 				return l.Addresses[at].Addr().String()
 			}
@@ -92,7 +92,7 @@ func routedAddress(links []network.Interface) string {
 // bridgeFor prefers the bridge that already has the management address.
 func bridgeFor(links []network.Interface, mgmt string) string {
 	addr, _ := netip.ParseAddr(mgmt) // no interface has an invalid address
-	if l, _ := holder(links, addr); l.Kind == netconf.Bridge {
+	if l, _ := interfaceWith(links, addr); l.Kind == netconf.Bridge {
 		return l.Name
 	}
 	return defaultBridge
@@ -240,7 +240,7 @@ func (p *planner) checkMember(current Options) error {
 // SuggestNIC returns the interface that has the cluster address, or else the first unused NIC, or "".
 func SuggestNIC(links []network.Interface, cluster string) string {
 	addr, _ := parseAddress("cluster", cluster) // no interface has an invalid address
-	if l, _ := holder(links, addr); l.Name != "" {
+	if l, _ := interfaceWith(links, addr); l.Name != "" {
 		return l.Name
 	}
 	for _, l := range links {

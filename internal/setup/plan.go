@@ -1,5 +1,5 @@
-// Package setup prepares a machine as a node: it is `sauh init` without the command line. It does not create or join
-// a cluster.
+// Package setup prepares a machine as a node: it is `sauh init` without the command line. It does not create or join a
+// cluster.
 //
 // Invariant: planning changes nothing, and a plan contains only steps that are still needed, so a plan that was
 // interrupted is completed by the next one. Start reading with [Machine.Plan].
@@ -58,7 +58,7 @@ type planner struct {
 	Options
 	Plan
 	links []network.Interface
-	// unitsChanged and configChanged tell the last step what to reload.
+	// unitsChanged and configChanged tell [planner.services] what to reload.
 	unitsChanged, configChanged bool
 }
 
@@ -110,13 +110,13 @@ func (p *planner) run(argv ...string) {
 	}})
 }
 
-// succeeds runs a query that answers with its exit status.
+// succeeds runs a program at once, and reports whether its exit status is 0.
 func (p *planner) succeeds(ctx context.Context, argv ...string) bool {
 	_, err := p.Run(ctx, argv...)
 	return err == nil
 }
 
-// edit adds a step that rewrites a file, and reports whether it did so: change may return the text as it is.
+// edit adds a step that rewrites a file, unless change returns the text as it is. It reports whether it added the step.
 func (p *planner) edit(name string, change func(old string) string) (bool, error) {
 	old, err := p.read(name)
 	if err != nil {
@@ -138,8 +138,8 @@ func (p *planner) write(name, text string) (bool, error) {
 	return p.edit(name, func(string) string { return text })
 }
 
-// unchanged fails if a file no longer has the text that the plan was made for.
-func (p *planner) unchanged(name, old string) error {
+// checkUnchanged fails if a file no longer has the text that the plan was made for.
+func (p *planner) checkUnchanged(name, old string) error {
 	now, err := p.read(name)
 	if err == nil && now != old {
 		return fmt.Errorf("%s was changed after the plan was made", name)
@@ -149,7 +149,7 @@ func (p *planner) unchanged(name, old string) error {
 
 // replace backs a file up and writes it atomically. It keeps the file's mode, and writes through a symbolic link.
 func (p *planner) replace(name, old, text string) error {
-	if err := p.unchanged(name, old); err != nil {
+	if err := p.checkUnchanged(name, old); err != nil {
 		return err
 	}
 	path, mode := p.path(name), fs.FileMode(0o644)
@@ -177,7 +177,8 @@ func changedLines(old, text string) []string {
 	before, after := split(old), split(text)
 	var removed, added []string
 	for _, line := range before {
-		// Only a line at the front counts as kept, so that an option shows when it moves to a later stanza.
+		// An indented line counts as kept only if it is next in the new text, so that an option shows when it moves to
+		// a later stanza.
 		if len(after) > 0 && after[0] == line {
 			after = after[1:]
 		} else if at := slices.Index(after, line); at >= 0 && !strings.ContainsAny(line[:1], " \t") {

@@ -63,7 +63,8 @@ func (p *planner) clock(ctx context.Context) error {
 	return nil
 }
 
-// lvm does nothing without LVM: a file in /etc/lvm would make a later installation of lvm2 stop with a question.
+// lvm plans the filter that hides guests' disks from the host's LVM. It does nothing without LVM: a file in /etc/lvm
+// would make a later installation of lvm2 stop with a question.
 func (p *planner) lvm(context.Context) error {
 	s, err := lvmfilter.Read(p.Root)
 	switch {
@@ -77,7 +78,8 @@ func (p *planner) lvm(context.Context) error {
 	return err
 }
 
-// storage creates the directory. `sauh cluster create` defines the storage, because only then is there a store.
+// storage plans the directory of the storage "local". `sauh cluster create` defines the storage itself, because the
+// store (the cluster's etcd) does not exist before that.
 func (p *planner) storage(context.Context) error {
 	if p.LocalStorage == None {
 		return nil
@@ -95,7 +97,8 @@ func (p *planner) storage(context.Context) error {
 	return nil
 }
 
-// agentConfig keeps the keys that `sauh init` does not set.
+// agentConfig plans agent.json, the configuration of the agent (the per-node daemon). It keeps the keys that `sauh
+// init` does not set.
 func (p *planner) agentConfig(context.Context) error {
 	var c map[string]any
 	if _, err := p.readConfig(&c); err != nil {

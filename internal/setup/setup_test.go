@@ -30,7 +30,8 @@ func twoNetworks() setup.Options {
 	return setup.Options{Node: "n1", Mgmt: "10.9.1.11", Cluster: "10.9.2.11/24", ClusterNIC: "ens5"}
 }
 
-// prepare applies a plan, checks that neither the same options nor none leave anything to do, and returns the warnings.
+// prepare applies a plan and returns its warnings. It checks that a second run has nothing to do, both with the same
+// options and without options.
 func prepare(t *testing.T, d *setuptest.Debian, o setup.Options) string {
 	t.Helper()
 	plan, err := d.Plan(t.Context(), o)
@@ -53,7 +54,7 @@ func contains(t *testing.T, text string, want ...string) {
 	}
 }
 
-func refused(t *testing.T, d *setuptest.Debian, o setup.Options, want string) {
+func wantRefused(t *testing.T, d *setuptest.Debian, o setup.Options, want string) {
 	t.Helper()
 	before, changes := d.Files(), len(d.Changes)
 	_, err := d.Plan(t.Context(), o)
@@ -132,7 +133,7 @@ func TestInvalidOptionsAreRefusedByFlag(t *testing.T) {
 		`peer: "n2" is not NAME=ADDRESS`:       {Peers: []string{"n2"}},
 		"peer: n2=10.9.1.11 repeats":           {Peers: []string{"n2=10.9.1.11"}},
 	} {
-		refused(t, d, o, want)
+		wantRefused(t, d, o, want)
 	}
 }
 
@@ -147,10 +148,10 @@ func TestAMemberKeepsItsNameAddressesAndSettings(t *testing.T) {
 	d.Write("/proc/sys/kernel/hostname", "other")
 	contains(t, prepare(t, d, setup.Options{}), "not changed on a cluster member")
 	contains(t, d.Files()[agentJSON], released)
-	refused(t, d, setup.Options{Node: "n2"}, "node: this node is registered in cluster demo with n1")
-	refused(t, d, setup.Options{Mgmt: "10.9.2.11"}, "mgmt: this node is registered")
-	refused(t, d, setup.Options{Cluster: setup.None}, "cluster: this node is registered")
-	refused(t, d, setup.Options{LocalStorage: "/srv"}, "sauh storage add")
+	wantRefused(t, d, setup.Options{Node: "n2"}, "node: this node is registered in cluster demo with n1")
+	wantRefused(t, d, setup.Options{Mgmt: "10.9.2.11"}, "mgmt: this node is registered")
+	wantRefused(t, d, setup.Options{Cluster: setup.None}, "cluster: this node is registered")
+	wantRefused(t, d, setup.Options{LocalStorage: "/srv"}, "sauh storage add")
 }
 
 func TestAMistakeCanBeCorrectedBeforeTheNodeJoins(t *testing.T) {
@@ -165,8 +166,8 @@ func TestAMistakeCanBeCorrectedBeforeTheNodeJoins(t *testing.T) {
 func TestADHCPAddressIsRefusedWithTheStanzaToUse(t *testing.T) {
 	d := setuptest.New(t)
 	d.Write(interfaces, "allow-hotplug ens4\niface ens4 inet dhcp\n")
-	refused(t, d, setup.Options{}, "comes from DHCP")
-	refused(t, d, setup.Options{}, "'iface ens4 inet static' with 'address 10.9.1.11/24' and 'gateway 10.9.1.1'")
+	wantRefused(t, d, setup.Options{}, "comes from DHCP")
+	wantRefused(t, d, setup.Options{}, "'iface ens4 inet static' with 'address 10.9.1.11/24' and 'gateway 10.9.1.1'")
 }
 
 func TestInet6AutoStanzaIsRewrittenForIfupdown2(t *testing.T) {
@@ -181,7 +182,7 @@ func TestInet6AutoStanzaIsRewrittenForIfupdown2(t *testing.T) {
 func TestOtherNetworkManagerIsReportedAndLeftAlone(t *testing.T) {
 	d := setuptest.New(t)
 	d.Write("/run/systemd/netif/links/2", "NETWORK_FILE=/run/systemd/network/10-netplan-ens4.network\n")
-	refused(t, d, twoNetworks(),
+	wantRefused(t, d, twoNetworks(),
 		"netplan manages this machine's interfaces: create the bridge vmbr0 and the address 10.9.2.11")
 
 	d.Links[0].Name, d.Links[0].Kind = "br0", "bridge"

@@ -30,8 +30,9 @@ func (m Machine) chosenWatchdog() string {
 	return autoDetect
 }
 
-// watchdog has the guard's unit load the driver by name. modules-load.d would not do: it obeys the deny lists of
-// modprobe.d, on which Ubuntu has softdog and the hardware drivers.
+// watchdog makes the systemd unit of the guard (the node's self-fencing daemon, which holds the watchdog) load the
+// watchdog driver by name. modules-load.d would not work: it obeys the deny lists of modprobe.d, on which Ubuntu has
+// softdog and the hardware drivers.
 func (p *planner) watchdog(ctx context.Context) error {
 	var module string
 	switch {
@@ -64,8 +65,8 @@ func (p *planner) watchdog(ctx context.Context) error {
 	return err
 }
 
-// hardwareWatchdog returns the module of the first device that accepts the guard's timeout; "" if it is built in or
-// does not link to its device, like i6300esb.
+// hardwareWatchdog returns the kernel module of the first hardware watchdog that accepts the guard's timeout. module is
+// "" if the driver is built in or does not link to its device, like i6300esb.
 func (m Machine) hardwareWatchdog() (module string, found bool) {
 	if m.exists("/sys/module/ipmi_watchdog") { // it does not appear in /sys/class/watchdog
 		return "ipmi_watchdog", true

@@ -39,7 +39,7 @@ func list(title string, rows ...[]cell) table {
 	return newTable(title, "Result", "Target").with(rows...)
 }
 
-func (m measured) cell() cell {
+func (m measurement) cell() cell {
 	c := cell{text: m.Result(), from: m.from, missing: m.from == origin{}}
 	if m.Missed {
 		c.text += missed
@@ -47,10 +47,10 @@ func (m measured) cell() cell {
 	return c
 }
 
-func listed(label string, m measured) []cell { return row(label, m.cell(), cell{text: m.Target}) }
+func listRow(label string, m measurement) []cell { return row(label, m.cell(), cell{text: m.Target}) }
 
-// of returns the row of a list for a figure.
-func (r *results) of(label, name string) []cell { return listed(label, r.figure(name)) }
+// figureRow returns the row of a list for the named figure (a benchmark result).
+func (r *results) figureRow(label, name string) []cell { return listRow(label, r.figure(name)) }
 
 // metricUnit is the unit that the name of a metric ends with.
 func metricUnit(metric string) string {
@@ -62,12 +62,12 @@ func metricUnit(metric string) string {
 	return ""
 }
 
-func (r *results) metric(dir, experiment, metric string) measured {
+func (r *results) metric(dir, experiment, metric string) measurement {
 	e, from := r.experiment(dir, experiment, metric)
 	if e == nil {
-		return measured{}
+		return measurement{}
 	}
-	return measured{Figure: figure.Median(metric, e.Values(metric), metricUnit(metric)), from: from}
+	return measurement{Figure: figure.Median(metric, e.Values(metric), metricUnit(metric)), from: from}
 }
 
 func (r *results) medianIn(dir, experiment, metric string) cell {
@@ -93,7 +93,7 @@ func outcome(o result.Outcome) string {
 	}
 }
 
-// ratio compares a metric with bare QMP.
+// ratio compares a metric of Sauh's migrations with that of the same migrations driven by plain QMP commands.
 func (r *results) ratio(dir, experiment, metric string) cell {
 	baseline := map[string]string{
 		result.DowntimeMS: result.TunedDowntimeMS, result.TotalMS: result.TunedTotalMS,
@@ -110,7 +110,7 @@ func (r *results) ratio(dir, experiment, metric string) cell {
 	return cell{text: text, from: from}
 }
 
-// criteria are the four cells of a storage's verdict.
+// criteria returns a storage's four cells in the study's verdict: quorum, downtime, recovery and lost writes.
 func (r *results) criteria(storage string) (cells []cell) {
 	s, from := r.study(fullStudy)
 	if s == nil {

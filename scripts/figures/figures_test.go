@@ -32,14 +32,14 @@ func read(t *testing.T, path string) string {
 	return string(testutil.Value(os.ReadFile(path))(t))
 }
 
-// lookups are those of the real page.
+// lookups returns the results that the tables of the real page look up.
 func lookups(t *testing.T) []lookup {
 	r := new(results)
 	testutil.Value(r.fill(read(t, root+pagePath)))(t)
-	return r.asked
+	return r.lookups
 }
 
-// plan is that of `make study`.
+// plan returns the experiments of `make study`.
 func plan(t *testing.T) []*result.Experiment {
 	all, _, err := study.List(study.Options{Storages: []string{"zfs", "zfs-sync", "nfs", "ceph"}})
 	testutil.Must(t, err)
@@ -86,9 +86,9 @@ func benchmarkSources(t *testing.T) []string {
 	return append(all, ha)
 }
 
-// spells reports whether Go or TypeScript code has each part of a figure's name in a string. The first part begins a
-// string with its slash, or is the name of a benchmark.
-func spells(code, name string) bool {
+// mentionsFigure reports whether Go or TypeScript code has each part of a figure's name in a string. The first part
+// begins a string with its slash, or is the name of a benchmark.
+func mentionsFigure(code, name string) bool {
 	parts := strings.Split(strings.TrimSuffix(name, "/"), "/")
 	if !strings.Contains(code, `"`+parts[0]+"/") && !strings.Contains(code, "\nfunc "+parts[0]+"(") {
 		return false
@@ -102,7 +102,7 @@ func spells(code, name string) bool {
 func TestEveryPublishedMeasurementHasBenchmark(t *testing.T) {
 	sources := benchmarkSources(t)
 	for _, l := range lookups(t) {
-		hasAllParts := func(text string) bool { return spells(text, l.name) }
+		hasAllParts := func(text string) bool { return mentionsFigure(text, l.name) }
 		if l.name != "" && !slices.ContainsFunc(sources, hasAllParts) {
 			t.Errorf("no benchmark reports %q", l.name)
 		}
@@ -211,7 +211,7 @@ func (o output) generate(t *testing.T, page string) (updated, messages string) {
 	return read(t, path), fmt.Sprint(notes, err)
 }
 
-// It fails after a row was added or renamed in only one of the page and tables.go.
+// This test fails after a row was added or renamed in only one of the page and tables.go.
 func TestWithoutResultsThePageStaysAsItIs(t *testing.T) {
 	page := read(t, root+pagePath)
 	got, _ := output{}.generate(t, page)

@@ -1,5 +1,6 @@
-// Command figures writes the results of `make study` and `make bench` into docs/reference/performance.md. It takes no
-// arguments, measures nothing, and leaves the page's prose alone.
+// Command figures writes the results of `make study` (the experiment suite) and `make bench` into
+// docs/reference/performance.md. A figure is one measured value. The command takes no arguments, measures nothing, and
+// leaves the page's prose alone.
 //
 // Invariant: each row names the commit and host that it was measured on, and changes only if all of its figures have a
 // result. Start reading in tables.go.
@@ -48,10 +49,10 @@ func update(path, out string) (notes []string, err error) {
 	return append(r.notes, summary), os.WriteFile(path, []byte(text), 0o644)
 }
 
-// block matches a marker and the lines after it, up to the next empty one.
+// block matches a <!-- figures: NAME --> comment and the lines after it, up to the next empty one.
 func block() *regexp.Regexp { return regexp.MustCompile(`(?m)^<!-- figures: (.*) -->\n((?:.+\n?)*)`) }
 
-// hostsBlock explains the letters that the other tables have for the hosts.
+// hostsBlock names the table that explains the letters by which the other tables refer to the hosts.
 const hostsBlock = "hosts"
 
 // headerLines is the number of lines before the rows of a table.
@@ -130,7 +131,7 @@ func header(cells ...string) []string {
 // hostLetters has the letter for the description of each host.
 type hostLetters map[string]string
 
-// of gives a new host the first free letter.
+// of returns the letter of a host. A new host gets the first free letter.
 func (l hostLetters) of(host string) string {
 	for letter := 'A'; l[host] == ""; letter++ {
 		if !slices.Contains(slices.Collect(maps.Values(l)), string(letter)) {

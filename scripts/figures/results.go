@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// The output directories of `make study`, and of the areas of `make bench` that are presets of the study.
+// The output directories of `make study` (the experiment suite), and of the parts of `make bench` that run the study's
+// experiments.
 const (
 	fullStudy      = "study"
 	benchMigration = "bench-migration"
@@ -27,7 +28,7 @@ const guestMiB = 512
 // origin is where a figure was measured.
 type origin struct{ commit, host string }
 
-// originOf fails for a build that does not know its commit.
+// originOf returns the commit and the host of a run. ok is false for a build that does not know its commit.
 func originOf(h journal.Host) (_ origin, ok bool) {
 	commit := regexp.MustCompile(`^[0-9a-f]{8}`).FindString(h.Commit)
 	ok = commit != ""
@@ -38,8 +39,8 @@ func originOf(h journal.Host) (_ origin, ok bool) {
 	return origin{commit, host}, ok
 }
 
-// measured is a figure with its origin. It is the zero value if there is no result.
-type measured struct {
+// measurement is a figure (one measured value) with its origin. It is the zero value if there is no result.
+type measurement struct {
 	figure.Figure
 	from origin
 	at   time.Time // when its run began
@@ -48,12 +49,12 @@ type measured struct {
 // results are the newest measurements.
 type results struct {
 	studies map[string]*result.Study // by directory
-	figures map[string]measured      // by name
+	figures map[string]measurement   // by name
 	notes   []string
 	// written and kept count the rows with and without a result.
 	written, kept int
-	// asked records the tables' lookups, so that a test can check that the runs provide them.
-	asked []lookup
+	// lookups records the tables' lookups, so that a test can check that the runs provide them.
+	lookups []lookup
 }
 
 // lookup is a metric of an experiment, or the name of a figure.
@@ -64,7 +65,7 @@ func (r *results) note(format string, args ...any) {
 }
 
 func load(out string) (*results, error) {
-	r := &results{studies: map[string]*result.Study{}, figures: map[string]measured{}}
+	r := &results{studies: map[string]*result.Study{}, figures: map[string]measurement{}}
 	for _, name := range []string{fullStudy, benchMigration, benchStorage} {
 		if err := r.loadStudy(name, filepath.Join(out, name)); err != nil {
 			return nil, err
@@ -97,10 +98,11 @@ func (r *results) loadStudy(name, dir string) error {
 	return nil
 }
 
-// loadFigures reads lines of JSON. Each is a figure, or the host and the start of the run of the figures after it.
+// loadFigures reads lines of JSON. Each is either a figure, or a header with the host and start time of the run that
+// measured the figures after it.
 func (r *results) loadFigures(path string) error {
 	text, err := os.ReadFile(path)
-	var run measured
+	var run measurement
 	var known bool
 	for data := range strings.Lines(string(text)) {
 		var line struct {
@@ -120,14 +122,14 @@ func (r *results) loadFigures(path string) error {
 		case line.Unmeasured:
 			r.note("Ignored %q in %s: its measurement failed.", line.Name, path)
 		case !run.at.Before(r.figures[line.Name].at):
-			r.figures[line.Name] = measured{line.Figure, run.from, run.at}
+			r.figures[line.Name] = measurement{line.Figure, run.from, run.at}
 		}
 	}
 	return err
 }
 
-func (r *results) figure(name string) measured {
-	r.asked = append(r.asked, lookup{name: name})
+func (r *results) figure(name string) measurement {
+	r.lookups = append(r.lookups, lookup{name: name})
 	return r.figures[name]
 }
 
@@ -141,9 +143,9 @@ func (r *results) study(dir string) (*result.Study, origin) {
 	return s, from
 }
 
-// experiment returns one that has measured the metric, or nil.
+// experiment returns the named experiment if it has measured the metric, and otherwise nil.
 func (r *results) experiment(dir, name, metric string) (*result.Experiment, origin) {
-	r.asked = append(r.asked, lookup{dir: dir, experiment: name, metric: metric})
+	r.lookups = append(r.lookups, lookup{dir: dir, experiment: name, metric: metric})
 	s, from := r.study(dir)
 	if s == nil || s.Find(name).Stats(metric).N == 0 {
 		return nil, origin{}

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// tables returns, for the name in each marker of the page, the function that returns its table.
+// tables maps the name in each <!-- figures: NAME --> comment of the page to the function that returns its table.
 func (r *results) tables() map[string]func() table {
 	return map[string]func() table{
 		"study": r.summary, "verdict": r.verdict, "quorum": r.quorum, "recovery": r.recovery, "ha": r.ha,
@@ -80,7 +80,7 @@ func (r *results) availability() table {
 }
 
 func (r *results) ha() table {
-	of := func(name, what string) []cell { return r.of("`"+name+"`: "+what, "ha/"+name) }
+	of := func(name, what string) []cell { return r.figureRow("`"+name+"`: "+what, "ha/"+name) }
 	return list("Scenario",
 		of("storage-hangs", "Storage hangs on one node"),
 		of("storage-fails", "Storage fails on one node"),
@@ -139,14 +139,14 @@ func (r *results) baseline() table {
 }
 
 func (r *results) drain() table {
-	of := func(metric string) measured { return r.metric(benchMigration, "migration-drain", metric) }
+	of := func(metric string) measurement { return r.metric(benchMigration, "migration-drain", metric) }
 	total, gap := of(result.TotalMS), of(result.DowntimeMS)
 	total.Figure = total.Against(of(result.SingleMS).Value).AtMost(1)
 	gap.Figure = gap.Want("< 1 s", gap.Value < result.DowntimeLimitMS)
 	return list("Measurement",
-		listed("Draining ten guests, three at a time, against one by one", total),
-		listed("Longest downtime in the drain", gap),
-		r.of("QEMU's pause with the ownership transaction, against without", "migration/pause"))
+		listRow("Draining ten guests, three at a time, against one by one", total),
+		listRow("Longest downtime in the drain", gap),
+		r.figureRow("QEMU's pause with the ownership transaction, against without", "migration/pause"))
 }
 
 func (r *results) storage() table {
@@ -190,30 +190,30 @@ func (r *results) replication() table {
 		row("ZFS: sync of 64 MiB", r.median("storage-zfs-io", result.SyncS), cell{}),
 		row("ZFS, every 10 s: span of the writes that a failover loses",
 			r.median("storage-zfs-recovery", result.LostS), cell{}),
-		r.of("Directory: sync of 1 MiB", "replica/sync"),
-		r.of("Directory, every 1 s: oldest replica at 5 MiB/s", "replica/age"),
-		r.of("Synchronous: flushed 4 KiB write", "sync/flushed write"),
-		r.of("Synchronous: sequential read", "sync/read"),
-		r.of("Synchronous: sequential write", "sync/write"),
-		r.of("The same against Ceph", "sync/write against Ceph"),
-		r.of("Synchronous: more memory on both nodes", "sync/memory"))
+		r.figureRow("Directory: sync of 1 MiB", "replica/sync"),
+		r.figureRow("Directory, every 1 s: oldest replica at 5 MiB/s", "replica/age"),
+		r.figureRow("Synchronous: flushed 4 KiB write", "sync/flushed write"),
+		r.figureRow("Synchronous: sequential read", "sync/read"),
+		r.figureRow("Synchronous: sequential write", "sync/write"),
+		r.figureRow("The same against Ceph", "sync/write against Ceph"),
+		r.figureRow("Synchronous: more memory on both nodes", "sync/memory"))
 }
 
 func (r *results) backups() table {
 	return list("Operation",
-		r.of("Full archive, against `zstd -1` without a flush", "backup/archive"),
-		r.of("First backup to a repository, against restic", "backup/first"),
-		r.of("Incremental backup, against restic", "backup/incremental"),
-		r.of("Restore of the archive", "backup/restore/archive"),
-		r.of("Restore from the repository", "backup/restore/repository"),
-		r.of("20 GiB: memory for an archive", "backup/memory/archive"),
-		r.of("20 GiB: memory for a repository", "backup/memory/repository"),
-		r.of("20 GiB: share read to restore one small file", "backup/one file"))
+		r.figureRow("Full archive, against `zstd -1` without a flush", "backup/archive"),
+		r.figureRow("First backup to a repository, against restic", "backup/first"),
+		r.figureRow("Incremental backup, against restic", "backup/incremental"),
+		r.figureRow("Restore of the archive", "backup/restore/archive"),
+		r.figureRow("Restore from the repository", "backup/restore/repository"),
+		r.figureRow("20 GiB: memory for an archive", "backup/memory/archive"),
+		r.figureRow("20 GiB: memory for a repository", "backup/memory/repository"),
+		r.figureRow("20 GiB: share read to restore one small file", "backup/one file"))
 }
 
 // containers leaves out sequential reads and parallel I/O, which the table of volumes measures with fio.
 func (r *results) containers() table {
-	of := func(label, name string) []cell { return r.of(label, "containers/"+name) }
+	of := func(label, name string) []cell { return r.figureRow(label, "containers/"+name) }
 	return list("Measurement",
 		of("Request to first ping", "start/request to first ping"),
 		of("Sequential write", "disk/sequential write"),
@@ -224,51 +224,51 @@ func (r *results) containers() table {
 }
 
 func (r *results) volumes() table {
-	of := func(what string) []cell { return r.of(strings.ToUpper(what[:1])+what[1:], "volume/"+what) }
+	of := func(what string) []cell { return r.figureRow(strings.ToUpper(what[:1])+what[1:], "volume/"+what) }
 	return list("Measurement",
 		of("4 KiB random reads per second, depth 32"), of("4 KiB random writes per second, depth 32"),
 		of("sequential read in MiB/s, depth 1"), of("sequential read in MiB/s, depth 8"),
-		r.of("pgbench transactions per second", "volume/pgbench transactions per second"),
-		r.of("Helper processes afterwards, three volumes", "volume/memory"),
-		r.of("`sauh launch` of cached Debian until SSH answers, against a start", "launch/container"))
+		r.figureRow("pgbench transactions per second", "volume/pgbench transactions per second"),
+		r.figureRow("Helper processes afterwards, three volumes", "volume/memory"),
+		r.figureRow("`sauh launch` of cached Debian until SSH answers, against a start", "launch/container"))
 }
 
 func (r *results) networks() table {
 	return list("Measurement",
-		r.of("Cluster address after a power cut, lease", "address/lease"),
-		r.of("The same with a BMC", "address/BMC"),
-		r.of("Time for 64 MiB over a guest network", "BenchmarkThroughput"))
+		r.figureRow("Cluster address after a power cut, lease", "address/lease"),
+		r.figureRow("The same with a BMC", "address/BMC"),
+		r.figureRow("Time for 64 MiB over a guest network", "BenchmarkThroughput"))
 }
 
 func (r *results) api() table {
 	return list("Measurement",
-		r.of("20,000 guests: median latency", "api/median"),
-		r.of("The same just after a change", "api/median after a change"),
-		r.of("Peak memory", "api/peak memory"),
-		r.of("200 clients, 100 guests: 99th percentile", "clients/99th percentile"),
-		r.of("UI: keystroke in the filter", "web/list: keystroke"),
-		r.of("UI: sorting the list", "web/list: sort"),
-		r.of("UI: scrolling the list", "web/list: scroll jump"),
-		r.of("UI: scrolling the tree", "web/tree: scroll jump"))
+		r.figureRow("20,000 guests: median latency", "api/median"),
+		r.figureRow("The same just after a change", "api/median after a change"),
+		r.figureRow("Peak memory", "api/peak memory"),
+		r.figureRow("200 clients, 100 guests: 99th percentile", "clients/99th percentile"),
+		r.figureRow("UI: keystroke in the filter", "web/list: keystroke"),
+		r.figureRow("UI: sorting the list", "web/list: sort"),
+		r.figureRow("UI: scrolling the list", "web/list: scroll jump"),
+		r.figureRow("UI: scrolling the tree", "web/tree: scroll jump"))
 }
 
 func (r *results) files() table {
 	return list("Measurement",
-		r.of("Write and close 1 KiB, median", "files/write and close 1 KiB, p50"),
-		r.of("The same, 99th percentile", "files/write and close 1 KiB, p99"),
-		r.of("Time per write with eight writers", "files/from one write to the next, 8 writers"),
-		r.of("Visible on another node, 99th percentile", "files/visible on another node after that, p99"),
-		r.of("Open, read and close, median", "files/read, p50"),
-		r.of("The same on a file system that does nothing", "files/a read of a file system that does nothing, p50"),
-		r.of("Longest time to refuse a write without quorum", "files/the longest write until there is no quorum"))
+		r.figureRow("Write and close 1 KiB, median", "files/write and close 1 KiB, p50"),
+		r.figureRow("The same, 99th percentile", "files/write and close 1 KiB, p99"),
+		r.figureRow("Time per write with eight writers", "files/from one write to the next, 8 writers"),
+		r.figureRow("Visible on another node, 99th percentile", "files/visible on another node after that, p99"),
+		r.figureRow("Open, read and close, median", "files/read, p50"),
+		r.figureRow("The same on a file system that does nothing", "files/a read of a file system that does nothing, p50"),
+		r.figureRow("Longest time to refuse a write without quorum", "files/the longest write until there is no quorum"))
 }
 
 func (r *results) store() table {
 	return list("Longest stall of writes",
-		r.of("A switch fails with its links down", "store/links down"),
-		r.of("A switch drops all traffic", "store/links up"),
-		r.of("Leadership is transferred", "store/leader changed"),
-		r.of("The leader is killed", "store/leader killed"))
+		r.figureRow("A switch fails with its links down", "store/links down"),
+		r.figureRow("A switch drops all traffic", "store/links up"),
+		r.figureRow("Leadership is transferred", "store/leader changed"),
+		r.figureRow("The leader is killed", "store/leader killed"))
 }
 
 func (r *results) idle() table {
@@ -290,14 +290,14 @@ func (r *results) size() table {
 		f := r.figure(name)
 		f.Value, f.Min, f.Max = f.Value/f.Baseline, f.Min/f.Baseline, f.Max/f.Baseline
 		f.Unit, f.Baseline = "×", 0
-		return listed(label, f)
+		return listRow(label, f)
 	}
 	return list("Measurement",
-		r.of("CPU of an idle agent and guard with 20 halted guests, three nodes", "idle/CPU"),
-		r.of("CPU of an idle agent with 1,000 HA resources and their verdict, against the same guests without HA",
+		r.figureRow("CPU of an idle agent and guard with 20 halted guests, three nodes", "idle/CPU"),
+		r.figureRow("CPU of an idle agent with 1,000 HA resources and their verdict, against the same guests without HA",
 			"verdict/CPU"),
-		r.of("CPU of a non-voter, 32 nodes against 8", "size/growth of CPU"),
-		r.of("Creating the last 300 of 3,000 guests, against the first", "creation/elapsed time"),
+		r.figureRow("CPU of a non-voter, 32 nodes against 8", "size/growth of CPU"),
+		r.figureRow("Creating the last 300 of 3,000 guests, against the first", "creation/elapsed time"),
 		ratio("HA: evaluate all guests", "BenchmarkLook/healthy"),
 		ratio("HA: the same with a node in maintenance", "BenchmarkLook/maintenance"),
 		ratio("HA: the same with 1,000 rules and rebalancing", "BenchmarkLook/rules"),
@@ -312,6 +312,6 @@ func (r *results) ksm() table {
 
 func (r *results) firstRun() table {
 	return list("Command",
-		r.of("`sudo make up` with only `git` and `make`", "first run/make up"),
-		r.of("The first `sudo make test` after it", "first run/make test"))
+		r.figureRow("`sudo make up` with only `git` and `make`", "first run/make up"),
+		r.figureRow("The first `sudo make test` after it", "first run/make test"))
 }

@@ -5,12 +5,14 @@ import (
 	"slices"
 )
 
-// labArea is a part of the lab tests that `make test-full AREA=...` selects.
+// labArea is a group of lab tests that `make test-full AREA=...` selects. A lab test runs a real cluster, the lab, in
+// namespaces on this host.
 type labArea struct {
 	name string
 	// tag is the build tag that its files have besides "lab"; "" for none.
 	tag string
-	// files are patterns for the names of its files, without _test.go, after the last part of their directory.
+	// files are patterns that match DIR/NAME for its files, where DIR is the last element of the directory and NAME
+	// lacks _test.go.
 	files []string
 	// labs is how many of its tests run at once.
 	labs int
@@ -76,7 +78,7 @@ func lab(names ...string) []string {
 	return names
 }
 
-// coreTests are the lab tests of `make test`.
+// coreTests returns the lab tests that `make test` runs.
 func coreTests() []string {
 	return []string{
 		"TestThreeNodesFormACluster",
@@ -94,7 +96,8 @@ func coreTests() []string {
 const coreWebTest = "TestTheWebUICreatesAndMigratesAGuest"
 
 // isCritical reports whether a data race in the file's package could give a disk two writers or lose its data: leases,
-// fencing, the store, the start path, migration, replication and backup capture. CI runs the race detector on these.
+// fencing, the store (the cluster's etcd), starting guests, migration, replication and backup capture. CI runs the race
+// detector on these.
 func isCritical(f testFile) bool {
 	return f.in("ha", "cluster", "vm/qmp", "vm/block", "storage/nbd", "agent/protocol", "agent/node/storecache",
 		"agent/node/liveness", "agent/node/task", "agent/cluster/voting", "agent/guests/guest",

@@ -16,7 +16,8 @@ import (
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// benchAreas are sized for the time budgets in docs/development/testing.md.
+// benchAreas returns the areas (named groups of steps) of `make bench`. They are sized for the time budgets in
+// docs/development/testing.md.
 func benchAreas(src source) []area {
 	benchmarks := func(name string, dirs []string, pattern, benchtime string) []step {
 		s := goTest(name, dirs, "-p", "1", "-timeout", "1h", "-run", "^$", "-bench", pattern, "-benchtime", benchtime)
@@ -25,16 +26,16 @@ func benchAreas(src source) []area {
 	}
 	measurements := func(name string, labs int) area {
 		files := src.where(func(f testFile) bool { return f.tagged("measure") && measuredArea(f) == name })
-		without := func(done []string) []step {
+		stepsWithout := func(done []string) []step {
 			tests := slices.DeleteFunc(files.tests(), func(test string) bool { return slices.Contains(done, test) })
 			if len(tests) == 0 {
 				return nil
 			}
-			s := overlapping(labStep("measurements: "+name, files, tests), labs)
+			s := withParallelLabs(labStep("measurements: "+name, files, tests), labs)
 			s.verbose = true
 			return []step{s}
 		}
-		return area{name: name, steps: without(nil), without: without}
+		return area{name: name, steps: stepsWithout(nil), stepsWithout: stepsWithout}
 	}
 	preset := func(name string, flags ...string) area {
 		argv := []string{"bin/sauh", "bench", name, "--guest-binary", "bin/sauh-guest", "--out", "out/bench-" + name}
@@ -57,14 +58,14 @@ func benchAreas(src source) []area {
 	containers.steps[0].argv = append([]string{"sh", "-c", keepOutput, "sh"}, containers.steps[0].argv...)
 	containers.collect = collectContainers
 	long := measurements("long", 1)
-	long.without = nil
+	long.stepsWithout = nil
 	long.steps = append(long.steps, benchmarks("large backups", backupDirs, "LargeDisk|RestoreOneFile", "1x")...)
 	return []area{
 		{name: "unit", steps: benchmarks("benchmarks", unitDirs, ".", "300ms")},
 		measurements("lab", 1),
 		measurements("ha", busyLabs), // they mostly wait for timers
 		measurements("web", 1),
-		// The study has the long series of migrations. Six pairs are the fewest that give a confidence interval.
+		// `make study` runs the long series of migrations. Six pairs are the fewest that give a confidence interval.
 		preset("migration", runs(6), "--only=idle,transfers,dirty-50,dirty-200,drain"),
 		containers,
 		{name: "backup", steps: benchmarks("backup benchmarks", backupDirs[:1], "^BenchmarkBackup$", "1x")},
@@ -88,8 +89,9 @@ func measuredArea(f testFile) string {
 	return "lab"
 }
 
-// measure returns a runSteps that has the steps append to the area's file of figures. A line with the host and the time
-// precedes the figures of each run, because an area may be continued on another machine.
+// measure returns a variant of runSteps whose steps append their figures (measured values) to the area's .figures file.
+// A line with the host and the time precedes the figures of each run, because an area may be continued on another
+// machine.
 func (h history) measure(a area) func(context.Context, []step, *report) []*progress {
 	return func(ctx context.Context, steps []step, r *report) (ran []*progress) {
 		path, err := filepath.Abs(h.path(a.name, ".figures"))
@@ -122,7 +124,7 @@ func collectContainers(figures string, out io.Writer) error {
 		Rows []struct {
 			Workload, What, Unit, Target string
 			Sauh                         *float64
-			Hand                         float64
+			Hand                         float64 // the baseline with bare LXC
 			Pass                         bool
 			Stats                        struct {
 				N        int

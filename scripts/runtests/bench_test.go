@@ -12,7 +12,7 @@ import (
 )
 
 func TestBenchmarksContinueWithoutRepeatingAMissedTarget(t *testing.T) {
-	h := history{dir: t.TempDir(), revision: "one", measures: true}
+	h := history{dir: t.TempDir(), revision: "one", isBenchmark: true}
 	for _, tt := range []struct {
 		name, hang, want string
 		named            bool
@@ -43,7 +43,7 @@ echo '{"rows": [{"workload": "start", "what": "ping", "unit": "ms", "sauh": 900,
 	{"workload": "disk", "what": "read"}]}'; exit 1`
 	testutil.Must(t, os.Mkdir("bin", 0o755))
 	testutil.Must(t, os.WriteFile(filepath.Join("bin", "sauh"), []byte(sauh), 0o755))
-	h := history{dir: "out", revision: "one", measures: true}
+	h := history{dir: "out", revision: "one", isBenchmark: true}
 	testutil.Must(t, h.run(t.Context(), p.areas, false, newReport(io.Discard, io.Discard)))
 	host, got, _ := strings.Cut(string(testutil.Value(os.ReadFile(h.path("containers", ".figures")))(t)), "\n")
 	want := `{"name":"containers/start/ping","value":900,"unit":"ms","baseline":50,` +

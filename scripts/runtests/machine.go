@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// machine says why this machine cannot run a kind of test. An empty reason means that it can.
+// machine says why this machine cannot run a kind of test: those with a lab (a test cluster on this host), those of the
+// web UI, and those with a browser. An empty reason means that it can.
 type machine struct {
 	noLab, noWeb, noBrowser string
 }

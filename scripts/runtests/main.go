@@ -41,7 +41,8 @@ func main() {
 		exit(2, err)
 	}
 	if tier != "check" && !*list {
-		// Without the lab's system, tests use the host's programs, and skip where those are missing.
+		// The lab's system is the Debian root file system that `make setup` builds. Without it, tests use the host's
+		// programs, and skip where those are missing.
 		if err := system.Enter(); err != nil && !errors.Is(err, system.ErrUnavailable) {
 			exit(1, err)
 		}
@@ -95,7 +96,7 @@ func runAreas(
 ) ([]string, error) {
 	h, all := history{dir: filepath.Join("out", "test", "results"), revision: revision(ctx)}, fullAreas(src)
 	if tier == "bench" {
-		h.dir, h.measures, h.keepFailed, all = filepath.Join("out", "test", "bench"), true, !named, benchAreas(src)
+		h.dir, h.isBenchmark, h.keepFailed, all = filepath.Join("out", "test", "bench"), true, !named, benchAreas(src)
 	}
 	if os.MkdirAll(h.dir, 0o755) != nil || unix.Access(h.dir, unix.W_OK) != nil { // as in createLog
 		var err error
@@ -104,7 +105,8 @@ func runAreas(
 		}
 	}
 	due := len(h.due(p.areas)) > 0
-	resume := budget > 0 || !named && (due || h.measures) // hours of figures are replaced only on request
+	// benchmark results take hours, so they are replaced only on request
+	resume := budget > 0 || !named && (due || h.isBenchmark)
 	if budget > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, budget, errOutOfTime)
@@ -124,7 +126,7 @@ func runAreas(
 // notes says what the run left out. In CI, it also fails the run for what the machine could not test.
 func (p plan) notes(ci bool, r *report) []string {
 	var notes []string
-	for _, gap := range p.impossible {
+	for _, gap := range p.unrunnable {
 		notes = append(notes, fmt.Sprintf("Left out: %s, because %s.", gap.pkg, gap.text))
 		if ci {
 			r.failed = append(r.failed, result{gap.id, "left out, which is a failure with CI=true"})

@@ -55,16 +55,16 @@ type report struct {
 // progress follows the output of one step.
 type progress struct {
 	*report
-	step      step
-	own       tally
-	began     time.Time
-	done      int
-	stopping  bool                    // the time is up, and the tests that end now have not failed
-	completed []string                // tests of a step with perTest that passed
-	running   map[id]*strings.Builder // with their output so far
-	paused    map[id]bool             // waiting for their turn
-	builds    map[string]string       // compiler output by package
-	unclaimed strings.Builder         // output that is no event
+	step        step
+	stepTally   tally
+	began       time.Time
+	done        int
+	stopping    bool                    // the time is up, and the tests that end now have not failed
+	completed   []string                // tests of a step with perTest that passed
+	running     map[id]*strings.Builder // with their output so far
+	paused      map[id]bool             // waiting for their turn
+	builds      map[string]string       // compiler output by package
+	plainOutput strings.Builder         // output that is not a JSON event
 }
 
 func newReport(out, log io.Writer) *report { return &report{out: out, log: log, start: time.Now()} }
@@ -91,8 +91,8 @@ func (r *report) begin(s step) *progress {
 // line takes one line of the step's output.
 func (p *progress) line(text string) {
 	var e event
-	if !p.step.events || json.Unmarshal([]byte(text), &e) != nil || e.Action == "" {
-		p.unclaimed.WriteString(text)
+	if !p.step.jsonEvents || json.Unmarshal([]byte(text), &e) != nil || e.Action == "" {
+		p.plainOutput.WriteString(text)
 		p.write(text, true)
 		return
 	}
@@ -133,16 +133,16 @@ func (p *progress) finish(t id, e event) {
 	}
 	delete(p.running, t)
 	if t.test == "" {
-		p.finishRest(t, e.Action == "fail")
+		p.finishRemaining(t, e.Action == "fail")
 	}
 	switch {
 	case e.Action == "fail":
 		p.fail(t, output)
 	case t.test == "":
 	case e.Action == "skip":
-		p.own.skipped = append(p.own.skipped, result{t, skipReason(output)})
+		p.stepTally.skipped = append(p.stepTally.skipped, result{t, skipReason(output)})
 	default:
-		p.own.passed++
+		p.stepTally.passed++
 	}
 	if p.step.perTest && t.test != "" && !strings.Contains(t.test, "/") || !p.step.perTest && t.test == "" {
 		p.done++
@@ -154,9 +154,9 @@ func (p *progress) finish(t id, e event) {
 	}
 }
 
-// finishRest accounts for the tests of an ended package that have no result. Benchmarks that pass never get one; the
-// others were running when the package crashed or timed out.
-func (p *progress) finishRest(pkg id, failed bool) {
+// finishRemaining accounts for the tests of an ended package that have no result. Benchmarks that pass never get one;
+// the others were running when the package crashed or timed out.
+func (p *progress) finishRemaining(pkg id, failed bool) {
 	// subtests first
 	rest := slices.SortedFunc(maps.Keys(p.running), func(a, b id) int { return cmp.Compare(b.test, a.test) })
 	for _, t := range rest {
@@ -166,7 +166,7 @@ func (p *progress) finishRest(pkg id, failed bool) {
 		output := p.running[t].String()
 		delete(p.running, t)
 		if !failed || strings.HasPrefix(t.test, "Benchmark") && !crashed(output) {
-			p.own.passed++
+			p.stepTally.passed++
 		} else {
 			p.fail(t, output+"the test did not finish\n")
 		}
@@ -175,11 +175,11 @@ func (p *progress) finishRest(pkg id, failed bool) {
 
 // fail records a failure, unless it only repeats that of a test or subtest inside it.
 func (p *progress) fail(t id, output string) {
-	inner := slices.ContainsFunc(p.own.failed, func(f result) bool { return t.contains(f.id) })
+	inner := slices.ContainsFunc(p.stepTally.failed, func(f result) bool { return t.contains(f.id) })
 	if inner && len(messages(output)) == 0 {
 		return
 	}
-	p.own.failed = append(p.own.failed, result{t, output})
+	p.stepTally.failed = append(p.stepTally.failed, result{t, output})
 	if !p.step.verbose {
 		p.printf("FAIL %s\n%s", t, output)
 	}
@@ -188,33 +188,33 @@ func (p *progress) fail(t id, output string) {
 // end closes the step and adds its results to those of the run; err is how its command ended.
 func (p *progress) end(err error) {
 	switch {
-	case len(p.own.failed) > 0 || errors.Is(err, errOutOfTime):
-	case err == nil && p.step.prepares:
-	case err == nil && !p.step.events:
-		p.own.passed++
+	case len(p.stepTally.failed) > 0 || errors.Is(err, errOutOfTime):
+	case err == nil && p.step.setupOnly:
+	case err == nil && !p.step.jsonEvents:
+		p.stepTally.passed++
 	case err != nil:
 		p.failStep(err.Error())
-	case p.own.passed+len(p.own.skipped) == 0:
+	case p.stepTally.passed+len(p.stepTally.skipped) == 0:
 		p.failStep("no test ran")
 	case p.done < p.step.total:
 		p.failStep(fmt.Sprintf("only %d of %d ran", p.done, p.step.total))
 	}
-	p.passed += p.own.passed
-	p.failed, p.skipped = append(p.failed, p.own.failed...), append(p.skipped, p.own.skipped...)
+	p.passed += p.stepTally.passed
+	p.failed, p.skipped = append(p.failed, p.stepTally.failed...), append(p.skipped, p.stepTally.skipped...)
 	line := fmt.Sprintf("%6s  %s", clock(time.Since(p.began)), p.step.name)
-	if !p.step.prepares || !p.own.ok() {
-		line += ": " + p.own.String()
+	if !p.step.setupOnly || !p.stepTally.ok() {
+		line += ": " + p.stepTally.String()
 	}
 	p.times = append(p.times, line)
 }
 
 // failStep records a failure that no test accounts for.
 func (p *progress) failStep(why string) {
-	p.own.failed = append(p.own.failed, result{id{pkg: p.step.name}, p.unclaimed.String() + why + "\n"})
+	p.stepTally.failed = append(p.stepTally.failed, result{id{pkg: p.step.name}, p.plainOutput.String() + why + "\n"})
 }
 
-// remind names what is running if nothing was printed for a while.
-func (p *progress) remind(quiet time.Duration) {
+// printRunning names the running tests if nothing was printed for the duration quiet.
+func (p *progress) printRunning(quiet time.Duration) {
 	if time.Since(p.printed) < quiet {
 		return
 	}
@@ -230,7 +230,7 @@ func (p *progress) remind(quiet time.Duration) {
 		p.printf("running: %s and %d more", strings.Join(names[:3], ", "), len(names)-3)
 	case len(names) > 0:
 		p.printf("running: %s", strings.Join(names, ", "))
-	case p.step.events:
+	case p.step.jsonEvents:
 		p.printf("compiling")
 	default:
 		p.printf("running: %s", p.step.name)

@@ -98,7 +98,7 @@ func TestAFailedCommandFailsTheRunAndLaterStepsStillRun(t *testing.T) {
 func TestALabStepFailsIfASelectedTestDidNotRun(t *testing.T) {
 	const events = `{"Action":"pass","Package":"m","Test":"TestA"}`
 	got, ok := outcome(t.Context(), step{
-		name: "lab", argv: []string{"echo", events}, events: true, perTest: true, total: 2,
+		name: "lab", argv: []string{"echo", events}, jsonEvents: true, perTest: true, total: 2,
 	})
 	if ok || !strings.Contains(got, "only 1 of 2 ran") {
 		t.Errorf("passed: %v\n%s", ok, got)
@@ -147,7 +147,7 @@ func TestBackgroundStepsRunBesideTheNextStepOnly(t *testing.T) {
 	sh := func(script string) []string { return []string{"timeout", "60", "sh", "-c", script} }
 	got, ok := outcome(t.Context(),
 		step{
-			name: "behind", argv: sh("until [ -e a ]; do sleep 0.01; done; touch b"), background: true, prepares: true,
+			name: "behind", argv: sh("until [ -e a ]; do sleep 0.01; done; touch b"), background: true, setupOnly: true,
 		},
 		step{name: "also behind", argv: sh("test -e b && touch c"), background: true},
 		step{name: "in front", argv: sh("touch a")},

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// Outcomes of an area.
+// Outcomes of an area, which is a named group of tests.
 const (
 	passed     = "passed"
 	failed     = "failed"
@@ -28,9 +28,10 @@ type record struct {
 	Outcome string `json:"outcome"`
 	// Finished: the area's last run reached its end, whatever the outcome.
 	Finished bool `json:"finished,omitempty"`
-	// Turn orders the areas: it is when the area last finished, or last had a whole run without getting further.
+	// Turn orders the areas, so that the one that has waited longest runs first. It is when the area last finished, or
+	// last used a whole time budget without completing a test.
 	Turn time.Time `json:"turn,omitzero"`
-	// Completed are the lab tests that passed. A resumed area does not repeat them.
+	// Completed are the lab tests (those that run a real cluster) that passed. A resumed area does not repeat them.
 	Completed []string `json:"completed,omitempty"`
 	// Skipped counts the tests that the area's last run skipped.
 	Skipped int `json:"skipped,omitempty"`
@@ -39,9 +40,9 @@ type record struct {
 // history is a directory with the files REVISION/AREA.json and REVISION/AREA.log.
 type history struct {
 	dir, revision string
-	// measures: the areas are benchmarks, and also write REVISION/AREA.figures.
-	measures bool
-	// keepFailed does not repeat a finished area that failed. A missed target is a result too.
+	// isBenchmark is set if the areas are benchmarks, which also write REVISION/AREA.figures.
+	isBenchmark bool
+	// keepFailed is set if a finished area that failed is not repeated. A missed target is a result too.
 	keepFailed bool
 }
 
@@ -83,7 +84,7 @@ func (h history) write(area string, rec record) error {
 	return os.WriteFile(h.path(area, ".json"), append(text, '\n'), 0o644)
 }
 
-// lastTurn is the latest turn of an area on any revision.
+// lastTurn returns the latest [record.Turn] of an area on any revision.
 func (h history) lastTurn(area string) time.Time {
 	var last time.Time
 	paths, _ := filepath.Glob(filepath.Join(h.dir, "*", area+".json")) // the pattern is valid
@@ -95,7 +96,7 @@ func (h history) lastTurn(area string) time.Time {
 	return last
 }
 
-// due returns the areas that have not passed on this revision, the stalest first.
+// due returns the areas that have not passed on this revision, the one that has waited longest first.
 func (h history) due(areas []area) []area {
 	areas = slices.DeleteFunc(slices.Clone(areas), func(a area) bool {
 		rec := h.read(a.name)
@@ -150,18 +151,18 @@ func (h history) runArea(ctx context.Context, a area, first bool, r *report) err
 	rec := h.read(a.name)
 	before, failures := len(rec.Completed), len(r.failed)
 	steps := a.steps
-	if a.without != nil && before > 0 {
-		steps = a.without(rec.Completed)
+	if a.stepsWithout != nil && before > 0 {
+		steps = a.stepsWithout(rec.Completed)
 	}
 	run := runSteps
-	if h.measures {
+	if h.isBenchmark {
 		run = h.measure(a)
 	}
 	rec.Skipped = 0
 	for _, p := range run(ctx, steps, r) {
-		rec.Skipped += len(p.own.skipped)
+		rec.Skipped += len(p.stepTally.skipped)
 		// If the package itself failed, any of its tests may be the cause.
-		if !slices.ContainsFunc(p.own.failed, func(f result) bool { return f.test == "" }) {
+		if !slices.ContainsFunc(p.stepTally.failed, func(f result) bool { return f.test == "" }) {
 			rec.Completed = append(rec.Completed, p.completed...)
 		}
 	}

@@ -13,9 +13,10 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// fakeArea has tests that print their events. The test named hang never ends, and one named Test…Fails fails.
+// fakeArea has tests that print their events. The test whose name is in *hang never ends, and one named Test…Fails
+// fails.
 func fakeArea(name string, hang *string, tests ...string) area {
-	without := func(done []string) []step {
+	stepsWithout := func(done []string) []step {
 		script, total := "", 0
 		for _, test := range tests {
 			if slices.Contains(done, test) {
@@ -28,9 +29,9 @@ func fakeArea(name string, hang *string, tests ...string) area {
 			}
 			script += fmt.Sprintf(`echo '{"Action":%q,"Package":"m","Test":%q}'`+"\n", action, test)
 		}
-		return []step{{name: name, argv: []string{"sh", "-c", script}, events: true, perTest: true, total: total}}
+		return []step{{name: name, argv: []string{"sh", "-c", script}, jsonEvents: true, perTest: true, total: total}}
 	}
-	return area{name: name, steps: without(nil), without: without}
+	return area{name: name, steps: stepsWithout(nil), stepsWithout: stepsWithout}
 }
 
 // watcher collects the tests that ended, and uses up the time budget when a test hangs.

@@ -15,8 +15,8 @@ import (
 const (
 	// quietInterval is how long the run may print nothing before it names the tests that are still running.
 	quietInterval = 30 * time.Second
-	// cleanupTimeout is how long an interrupted step may take to remove its lab, and how long a process that a test
-	// leaked may keep the step's output open.
+	// cleanupTimeout is how long an interrupted step may take to remove its test cluster, and how long a process that a
+	// test leaked may keep the step's output open.
 	cleanupTimeout = 30 * time.Second
 )
 
@@ -113,7 +113,7 @@ func runStep(ctx context.Context, p *progress, mu *sync.Mutex) error {
 			mu.Unlock()
 		case <-tick.C:
 			mu.Lock()
-			p.remind(quietInterval)
+			p.printRunning(quietInterval)
 			mu.Unlock()
 		}
 	}

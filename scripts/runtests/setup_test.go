@@ -12,9 +12,9 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// refusedSetup runs setup.sh with fake programs and an empty cache, and without any that could install Node.js in
-// another way. It must fail with want, and must not install tool.
-func refusedSetup(t *testing.T, command, tool, want string, fakes map[string]string, env ...string) {
+// wantSetupFailure runs setup.sh with an empty cache and fake programs, and without any program that could install
+// Node.js in another way. It must fail with want, and must not install tool.
+func wantSetupFailure(t *testing.T, command, tool, want string, fakes map[string]string, env ...string) {
 	t.Helper()
 	bin, cache := t.TempDir(), t.TempDir()
 	for program := range strings.FieldsSeq(
@@ -43,7 +43,7 @@ func TestSetupRefusesANodeJSWithAnotherChecksum(t *testing.T) {
 		w.Write([]byte("other"))
 	}))
 	defer mirror.Close()
-	refusedSetup(t, "web", "node", "does not have the SHA-256", map[string]string{"node": "exit 1"},
+	wantSetupFailure(t, "web", "node", "does not have the SHA-256", map[string]string{"node": "exit 1"},
 		"NODEJS_ORG_MIRROR="+mirror.URL)
 }
 
@@ -54,13 +54,13 @@ func TestSetupRefusesAGoWithAnotherChecksum(t *testing.T) {
 	const oldGo = `[ "$2" = GOROOT ] || { echo go1.21.0; exit; }
 		sums=$GOMODCACHE/cache/download/golang.org/toolchain/@v
 		mkdir -p $sums $GOMODCACHE/root; echo h1:other >$sums/v.ziphash; echo $GOMODCACHE/root`
-	refusedSetup(t, "go", "go", "does not have the checksum", map[string]string{"go": oldGo})
+	wantSetupFailure(t, "go", "go", "does not have the checksum", map[string]string{"go": oldGo})
 }
 
 func TestSetupReplacesANodeJSThatIsTooOld(t *testing.T) {
 	mirror := httptest.NewServer(http.NotFoundHandler())
 	defer mirror.Close()
-	refusedSetup(t, "web", "node", "install Node.js 26", map[string]string{"node": "echo v24.21.0", "npm": "exit 1"},
+	wantSetupFailure(t, "web", "node", "install Node.js 26", map[string]string{"node": "echo v24.21.0", "npm": "exit 1"},
 		"NODEJS_ORG_MIRROR="+mirror.URL)
 }
 

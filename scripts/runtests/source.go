@@ -13,7 +13,7 @@ import (
 	"strings"
 )
 
-// testFile is what the tiers need to know about one _test.go file.
+// testFile is what the tiers (check, test, race, full and bench) need to know about one _test.go file.
 type testFile struct {
 	dir, name  string   // "./test/lab", "ha"
 	tags       []string // build tags that the file requires
@@ -104,8 +104,8 @@ func (src source) where(keep func(testFile) bool) source {
 	return slices.DeleteFunc(slices.Clone(src), func(f testFile) bool { return !keep(f) })
 }
 
-// having returns the files that have one of these tests.
-func (src source) having(tests []string) source {
+// withTests returns the files that have one of these tests.
+func (src source) withTests(tests []string) source {
 	return src.where(func(f testFile) bool {
 		return slices.ContainsFunc(f.tests, func(name string) bool { return slices.Contains(tests, name) })
 	})

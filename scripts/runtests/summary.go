@@ -88,13 +88,13 @@ func byReason(skips []result) [][]result {
 	})
 }
 
-// logged matches the first line of what a test logs, and the position in front of it.
-var logged = regexp.MustCompile(`^ +[\w.-]+\.go:\d+: `)
+// logPrefix matches the file and line that precede a message that a test logs.
+var logPrefix = regexp.MustCompile(`^ +[\w.-]+\.go:\d+: `)
 
 // messages are the first lines of what a test logged, and the headline of a crash.
 func messages(output string) []string {
 	return slices.DeleteFunc(strings.Split(output, "\n"), func(line string) bool {
-		return !logged.MatchString(line) && !crashed(line)
+		return !logPrefix.MatchString(line) && !crashed(line)
 	})
 }
 
@@ -106,7 +106,7 @@ func crashed(output string) bool { return crash.MatchString(output) }
 func skipReason(output string) string {
 	all := messages(output)
 	if len(all) > 0 {
-		if reason := strings.TrimSpace(logged.ReplaceAllString(all[len(all)-1], "")); reason != "" {
+		if reason := strings.TrimSpace(logPrefix.ReplaceAllString(all[len(all)-1], "")); reason != "" {
 			return reason
 		}
 	}

@@ -18,8 +18,8 @@ type step struct {
 	name string
 	argv []string
 	env  []string
-	// events: the command prints the events of `go test -json`. Any other command counts as one test.
-	events bool
+	// jsonEvents is set if the command prints the events of `go test -json`. Any other command counts as one test.
+	jsonEvents bool
 	// perTest shows progress by test instead of by package.
 	perTest bool
 	// verbose shows all output, because it holds the measurements.
@@ -28,17 +28,17 @@ type step struct {
 	total int
 	// background: the step runs at the lowest priority beside the next other step, so it must not depend on timers.
 	background bool
-	// prepares: the command is no test, and counts only if it fails.
-	prepares bool
+	// setupOnly is set if the command is not a test, and counts only if it fails.
+	setupOnly bool
 }
 
 // plan is what a run consists of.
 type plan struct {
 	areas []area
-	// omitted is a phrase on what the run leaves to another.
+	// omitted describes, for the summary, the tests that are left to other tiers or areas.
 	omitted string
-	// impossible are the parts that this machine cannot run, with the reasons.
-	impossible []result
+	// unrunnable are the parts that this machine cannot run, with the reasons.
+	unrunnable []result
 }
 
 func (p plan) steps() []step {
@@ -49,14 +49,14 @@ func (p plan) steps() []step {
 	return steps
 }
 
-// area is a named part of a tier.
+// area is a named part of a tier. The tiers are check, test, race, full and bench.
 type area struct {
 	name  string
 	steps []step
 	// onDemand: the area runs only if it is named.
 	onDemand bool
-	// without returns the steps without these tests. It is nil if the area can only run as a whole.
-	without func(tests []string) []step
+	// stepsWithout returns the steps without these tests. It is nil if the area can only run as a whole.
+	stepsWithout func(tests []string) []step
 	// collect, unless nil, adds the results of steps that report no figures themselves to the area's file of figures.
 	collect func(figures string, out io.Writer) error
 }
@@ -80,17 +80,18 @@ func planTier(src source, m machine, tier string, areas []string) (plan, error) 
 	return planTest(src, m), nil
 }
 
-// planTest uses the time in which the lab tests wait for the work that only needs a CPU.
+// planTest returns the plan of `make test`. The lab tests, which run a real cluster on this host, mostly wait, so the
+// CPU-bound steps run in the background meanwhile.
 func planTest(src source, m machine) plan {
 	lab, core := src.where(isLabTest), coreTests()
 	p := plan{
 		omitted: fmt.Sprintf("%d lab tests (make test-full), the race detector (make race)",
 			len(lab.tests())-len(core)),
 	}
-	leaveOut := func(what, why string) { p.impossible = append(p.impossible, result{id{pkg: what}, why}) }
+	leaveOut := func(what, why string) { p.unrunnable = append(p.unrunnable, result{id{pkg: what}, why}) }
 	impure := src.where(isImpure).dirs()
 	compile := step{
-		name: "compile the unit tests", prepares: true,
+		name: "compile the unit tests", setupOnly: true,
 		argv: slices.Concat([]string{goProgram(), "list", "-export", "-test", "-f", `{{""}}`}, impure),
 	}
 	// With -short, rapid tries a fifth of its cases. make check, which CI runs too, has them all.
@@ -106,7 +107,7 @@ func planTest(src source, m machine) plan {
 		for i := range steps {
 			steps[i].background = true
 		}
-		steps = append(steps, overlapping(labStep("core lab tests", lab.having(core), core), busyLabs))
+		steps = append(steps, withParallelLabs(labStep("core lab tests", lab.withTests(core), core), busyLabs))
 	}
 	steps = append(steps, unitTests("unit tests", impure, "-short"))
 	if m.noWeb != "" {
@@ -118,13 +119,14 @@ func planTest(src source, m machine) plan {
 	return p
 }
 
-// overlapping makes a lab step run that many tests at once.
-func overlapping(s step, labs int) step {
+// withParallelLabs makes a lab step run that many tests at once.
+func withParallelLabs(s step, labs int) step {
 	if labs == 1 {
 		return s
 	}
 	s.argv = append(s.argv, "-parallel", strconv.Itoa(labs))
-	if slices.Contains(s.argv, "./test/lab") { // its measurements call the same tests, one at a time
+	// its tests overlap only with this flag, because the measurements reuse them one at a time
+	if slices.Contains(s.argv, "./test/lab") {
 		s.argv = append(s.argv, "-args", "-overlap")
 	}
 	return s
@@ -177,12 +179,12 @@ func fullAreas(src source) []area {
 	all := []area{{name: "unit", steps: unit}, {name: "sim", steps: []step{simulation(10_000)}}}
 	for i, a := range slices.Concat(labAreas(), onDemandAreas()) {
 		files := src.where(a.has)
-		without := func(done []string) []step {
+		stepsWithout := func(done []string) []step {
 			tests := slices.DeleteFunc(files.tests(), func(name string) bool { return slices.Contains(done, name) })
 			if len(tests) == 0 {
 				return nil
 			}
-			s := overlapping(labStep("lab tests: "+a.name, files, tests), a.labs)
+			s := withParallelLabs(labStep("lab tests: "+a.name, files, tests), a.labs)
 			if a.name == "openzfs" {
 				const build = `SAUH_OPENZFS=$(scripts/openzfs.sh) && export SAUH_OPENZFS && exec "$@"`
 				s.argv = append([]string{"sh", "-c", build, "sh"}, s.argv...)
@@ -192,7 +194,7 @@ func fullAreas(src source) []area {
 			}
 			return []step{s}
 		}
-		all = append(all, area{name: a.name, steps: without(nil), without: without, onDemand: i >= len(labAreas())})
+		all = append(all, area{name: a.name, steps: stepsWithout(nil), stepsWithout: stepsWithout, onDemand: i >= len(labAreas())})
 	}
 	return all
 }
@@ -210,7 +212,7 @@ func withRace(s step) step {
 }
 
 func simulatorRace() step {
-	return withRace(goTest("simulator workers", []string{"./internal/sim"}, "-run", only(simulatorRaceTest)))
+	return withRace(goTest("simulator workers", []string{"./internal/sim"}, "-run", runPattern(simulatorRaceTest)))
 }
 
 func webUnitTests() step {
@@ -230,7 +232,7 @@ func labStep(name string, files source, tests []string) step {
 	}
 	slices.Sort(tags)
 	s := goTest(name, files.dirs(), "-tags", strings.Join(slices.Compact(tags), ","), "-p", "1", "-timeout", "6h",
-		"-run", only(tests...))
+		"-run", runPattern(tests...))
 	s.perTest, s.total = true, len(tests)
 	return s
 }
@@ -239,9 +241,9 @@ func labStep(name string, files source, tests []string) step {
 // lint.
 func goTest(name string, dirs []string, flags ...string) step {
 	argv := []string{goProgram(), "test", "-json", "-count=1", "-vet=off"}
-	return step{name: name, argv: slices.Concat(argv, flags, dirs), events: true, total: len(dirs)}
+	return step{name: name, argv: slices.Concat(argv, flags, dirs), jsonEvents: true, total: len(dirs)}
 }
 
 func goProgram() string { return cmp.Or(os.Getenv("GO"), "go") }
 
-func only(tests ...string) string { return "^(" + strings.Join(tests, "|") + ")$" }
+func runPattern(tests ...string) string { return "^(" + strings.Join(tests, "|") + ")$" }

@@ -38,7 +38,7 @@ func flagOf(s step, name string) string {
 func runs(p plan, f testFile, test string) int {
 	n := 0
 	for _, s := range p.steps() {
-		if s.prepares {
+		if s.setupOnly {
 			continue
 		}
 		tags := strings.Split(flagOf(s, "-tags"), ",")

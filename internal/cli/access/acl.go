@@ -58,9 +58,9 @@ func aclChange(env *command.Env, verb string, remove bool) *cobra.Command {
 			"Run 'sauh role list' to list the roles. NoAccess overrides roles inherited from a parent path.",
 		Example: "  sauh acl " + verb + " /vms/100 joe@pve PVEVMUser",
 	}
-	only := false
+	thisPathOnly := false
 	if !remove {
-		cmd.Flags().BoolVar(&only, "this-path-only", false, "do not propagate the role to child paths")
+		cmd.Flags().BoolVar(&thisPathOnly, "this-path-only", false, "do not propagate the role to child paths")
 	}
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if remove {
@@ -68,7 +68,7 @@ func aclChange(env *command.Env, verb string, remove bool) *cobra.Command {
 				return err
 			}
 		}
-		if err := c.Grant(ctx, args[0], args[1], args[2], !only, remove); err != nil {
+		if err := c.Grant(ctx, args[0], args[1], args[2], !thisPathOnly, remove); err != nil {
 			return err
 		}
 		if remove {
@@ -141,7 +141,7 @@ func roleCommand(env *command.Env) *cobra.Command {
 	}
 	return command.Group("role", "Manage roles", "  sauh role list",
 		list, add, roleSet(env),
-		remover(env, "role", "NAME", "Watcher", "Delete a role and its ACL entries", (*client.Client).RemoveRole))
+		removeCommand(env, "role", "NAME", "Watcher", "Delete a role and its ACL entries", (*client.Client).RemoveRole))
 }
 
 // privilegesWidth returns the number of terminal columns left for the roles' privileges, or 0 for no limit.
@@ -193,7 +193,7 @@ func poolCommand(env *command.Env) *cobra.Command {
 		poolList(env), poolCreate(env), poolChange(env, "add", "Add guests and storages to a pool", false),
 		poolChange(env, "take", "Remove guests and storages from a pool", true),
 		poolQuota(env), poolSetup(env), poolTeardown(env),
-		remover(env, "pool", "NAME", "shop", "Delete an empty pool and its ACL entries", (*client.Client).RemovePool))
+		removeCommand(env, "pool", "NAME", "shop", "Delete an empty pool and its ACL entries", (*client.Client).RemovePool))
 }
 
 func poolList(env *command.Env) *cobra.Command {

@@ -118,20 +118,20 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	if err != nil {
 		return err
 	}
-	if err := trust(env, address, shown, f.fingerprint); err != nil {
+	if err := verifyFingerprint(env, address, shown, f.fingerprint); err != nil {
 		return err
 	}
-	header := client.Options{URL: address, Fingerprint: shown}
+	opts := client.Options{URL: address, Fingerprint: shown}
 	if f.realm != "" {
-		f.user, header, err = browserLogin(ctx, env, header, f.realm, f.port)
+		f.user, opts, err = browserLogin(ctx, env, opts, f.realm, f.port)
 	} else {
-		header, err = ticket(ctx, env, header, f)
+		opts, err = passwordLogin(ctx, env, opts, f)
 	}
 	if err != nil {
 		return err
 	}
-	header.Warn = func(text string) { env.Warn("WARN: " + text) }
-	c := client.New(header)
+	opts.Warn = func(text string) { env.Warn("WARN: " + text) }
+	c := client.New(opts)
 	defer c.Close()
 	name := access.LoginTokenPrefix + strings.ToLower(rand.Text()[:8])
 	l := command.Login{URL: address, Fingerprint: shown, Token: f.user + "!" + name}
@@ -153,8 +153,8 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	return nil
 }
 
-// trust compares a certificate's fingerprint with the expected one, or asks the user to confirm it.
-func trust(env *command.Env, address, shown, expected string) error {
+// verifyFingerprint compares a certificate's fingerprint with the expected one, or asks the user to confirm it.
+func verifyFingerprint(env *command.Env, address, shown, expected string) error {
 	if expected != "" {
 		if fingerprint(expected) != fingerprint(shown) {
 			return fmt.Errorf("the certificate of %s has a different fingerprint, %s; no credentials were sent",
@@ -168,9 +168,9 @@ func trust(env *command.Env, address, shown, expected string) error {
 			address, shown,
 		)
 	}
-	own, err := env.Confirm(fmt.Sprintf("The certificate of %s has the fingerprint\n  %s\n"+
+	confirmed, err := env.Confirm(fmt.Sprintf("The certificate of %s has the fingerprint\n  %s\n"+
 		"Does it match the node's certificate (see 'sauh login --help')?", address, shown))
-	if err == nil && !own {
+	if err == nil && !confirmed {
 		err = errors.New("certificate not trusted; no credentials were sent")
 	}
 	return err
@@ -186,8 +186,8 @@ func fingerprint(text string) string {
 	return digits
 }
 
-// ticket logs in with a password and, if required, a second factor.
-func ticket(ctx context.Context, env *command.Env, o client.Options, f loginFlags) (client.Options, error) {
+// passwordLogin logs in with a password and, if required, a second factor. It returns o with the ticket in its header.
+func passwordLogin(ctx context.Context, env *command.Env, o client.Options, f loginFlags) (client.Options, error) {
 	if f.password == "" {
 		var err error
 		if f.password, err = env.ReadSecret("password for " + f.user); err != nil {
@@ -196,8 +196,8 @@ func ticket(ctx context.Context, env *command.Env, o client.Options, f loginFlag
 	}
 	c := client.New(o)
 	defer c.Close()
-	header, missing, err := c.Login(ctx, f.user, f.password, f.code)
-	if missing {
+	header, needsSecondFactor, err := c.Login(ctx, f.user, f.password, f.code)
+	if needsSecondFactor {
 		if _, tty := output.Terminal(env.Stdin); !tty {
 			return o, fmt.Errorf("%s requires a second factor; pass the code with --code", f.user)
 		}
@@ -235,7 +235,7 @@ func logoutCommand(env *command.Env) *cobra.Command {
 			}
 			if err != nil {
 				if other, ok := errors.AsType[*client.CertificateError](err); ok {
-					err = other // without the advice to log out
+					err = other // the outer error would advise the user to log out
 				}
 				return fmt.Errorf(
 					"the saved login was removed, but its token was not revoked (run 'sauh token remove' for %s): %w",

@@ -21,7 +21,7 @@ func realmCommand(env *command.Env) *cobra.Command {
 		"  sauh realm add corp --issuer-url https://login.example.com --client-id sauh --client-key-stdin <file\n"+
 			"  sauh login https://n1:8006 --realm corp",
 		realmList(env), realmAdd(env), realmSet(env), realmSync(env), realmJob(env),
-		remover(env, "realm", "NAME", "corp", "Delete a realm; its users are kept but cannot log in",
+		removeCommand(env, "realm", "NAME", "corp", "Delete a realm; its users are kept but cannot log in",
 			(*client.Client).RemoveRealm))
 }
 
@@ -79,7 +79,7 @@ func realmFlags(env *command.Env, cmd *cobra.Command) func() (url.Values, error)
 	}
 }
 
-// givenFlags returns the command's own flags that were given as parameters of the API.
+// givenFlags returns the command's own flags that are set, other than except, as API parameters.
 func givenFlags(cmd *cobra.Command, except ...string) url.Values {
 	v := url.Values{}
 	cmd.LocalFlags().VisitAll(func(flag *pflag.Flag) {

@@ -129,7 +129,7 @@ func realmJob(env *command.Env) *cobra.Command {
 		return nil
 	})
 	return command.Group("job", "Manage scheduled syncs of realms", add.Example, realmJobList(env), add, set,
-		remover(env, "realm job", "ID", "corp-sync", "Delete a sync job", (*client.Client).RemoveSyncJob))
+		removeCommand(env, "realm job", "ID", "corp-sync", "Delete a sync job", (*client.Client).RemoveSyncJob))
 }
 
 func realmJobList(env *command.Env) *cobra.Command {

@@ -19,8 +19,8 @@ func userTFA(env *command.Env) *cobra.Command {
 	return command.Group("tfa", "Manage two-factor authentication (TOTP and recovery keys)",
 		"  sauh user tfa add joe@pve --comment phone\n  sauh user tfa recovery joe@pve",
 		tfaList(env), tfaAdd(env), tfaRecovery(env), tfaRemove(env), tfaUnlock(env),
-		tfaSwitch(env, "disable", "Stop asking for the codes of an authenticator app, but keep it"),
-		tfaSwitch(env, "enable", "Ask for the codes of a disabled authenticator app again"))
+		tfaToggleCommand(env, "disable", "Stop asking for the codes of an authenticator app, but keep it"),
+		tfaToggleCommand(env, "enable", "Ask for the codes of a disabled authenticator app again"))
 }
 
 func tfaList(env *command.Env) *cobra.Command {
@@ -80,7 +80,7 @@ func withPasswordLogin(
 			if f.password, err = env.ReadSecret("password for " + f.user); err != nil {
 				return err
 			}
-			o, err := ticket(cmd.Context(), env, client.Options{URL: l.URL, Fingerprint: l.Fingerprint}, f)
+			o, err := passwordLogin(cmd.Context(), env, client.Options{URL: l.URL, Fingerprint: l.Fingerprint}, f)
 			if err != nil {
 				return err
 			}
@@ -168,11 +168,11 @@ func tfaUnlock(env *command.Env) *cobra.Command {
 		Use: "unlock NAME@REALM", Short: "Unlock a user's second factors after too many failed attempts",
 		Example: "  sauh user tfa unlock joe@pve", Args: command.Args("NAME@REALM"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			was, err := c.UnlockFactors(ctx, args[0])
+			wasLocked, err := c.UnlockFactors(ctx, args[0])
 			if err != nil {
 				return err
 			}
-			if !was {
+			if !wasLocked {
 				env.Say("%s was not locked; nothing was changed", args[0])
 				return nil
 			}
@@ -182,8 +182,8 @@ func tfaUnlock(env *command.Env) *cobra.Command {
 	}
 }
 
-// tfaSwitch returns the command "enable" or "disable".
-func tfaSwitch(env *command.Env, verb, short string) *cobra.Command {
+// tfaToggleCommand returns the command "enable" or "disable".
+func tfaToggleCommand(env *command.Env, verb, short string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: verb + " NAME@REALM ID", Short: short, Args: command.Args("NAME@REALM", "ID"),
 		Example: "  sauh user tfa list joe@pve\n  sauh user tfa " + verb + " joe@pve ID",

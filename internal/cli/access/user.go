@@ -29,8 +29,8 @@ func Commands(env *command.Env) []*cobra.Command {
 func userCommand(env *command.Env) *cobra.Command {
 	return command.Group("user", "Manage users",
 		"  sauh user add joe@pve --groups ops\n  sauh acl add /vms joe@pve PVEVMAdmin",
-		userList(env), userAdd(env), userSet(env), userPassword(env), userSwitch(env, "enable", "1"),
-		userSwitch(env, "disable", "0"), userTFA(env), userRemove(env))
+		userList(env), userAdd(env), userSet(env), userPassword(env), userToggleCommand(env, "enable", "1"),
+		userToggleCommand(env, "disable", "0"), userTFA(env), userRemove(env))
 }
 
 func userList(env *command.Env) *cobra.Command {
@@ -209,8 +209,8 @@ func userPassword(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// userSwitch returns the command that enables or disables a user, immediately and including all tokens.
-func userSwitch(env *command.Env, verb, enable string) *cobra.Command {
+// userToggleCommand returns the command that enables or disables a user, immediately and including all tokens.
+func userToggleCommand(env *command.Env, verb, enable string) *cobra.Command {
 	short := map[string]string{
 		"1": "Enable a user", "0": "Disable a user immediately, including all tickets and API tokens",
 	}[enable]
@@ -232,13 +232,13 @@ func userSwitch(env *command.Env, verb, enable string) *cobra.Command {
 }
 
 func userRemove(env *command.Env) *cobra.Command {
-	cmd := remover(env, "user", "NAME@REALM", "joe@pve", "Delete a user with all API tokens and permissions",
+	cmd := removeCommand(env, "user", "NAME@REALM", "joe@pve", "Delete a user with all API tokens and permissions",
 		(*client.Client).RemoveUser)
 	confirmOwnAccount(env, cmd, "Delete")
 	return cmd
 }
 
-// confirmOwnAccount makes a command ask first if its argument is the user who runs it.
+// confirmOwnAccount makes a command ask for confirmation if its argument is the user who runs it.
 func confirmOwnAccount(env *command.Env, cmd *cobra.Command, verb string) {
 	confirm, run := env.ConfirmFlag(cmd), cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -259,8 +259,8 @@ func confirmOwnAccount(env *command.Env, cmd *cobra.Command, verb string) {
 	}
 }
 
-// remover returns a command that deletes one object by name.
-func remover(
+// removeCommand returns a command that deletes one object by name.
+func removeCommand(
 	env *command.Env, what, arg, example, short string, remove func(*client.Client, context.Context, string) error,
 ) *cobra.Command {
 	return &cobra.Command{
@@ -304,7 +304,7 @@ func groupCommand(env *command.Env) *cobra.Command {
 	})
 	return command.Group("group", "Manage user groups", "  sauh group add ops\n  sauh acl add /vms @ops PVEVMAdmin",
 		list, add, groupSet(env),
-		remover(env, "group", "NAME", "ops", "Delete a group and its permissions, but not its members",
+		removeCommand(env, "group", "NAME", "ops", "Delete a group and its permissions, but not its members",
 			(*client.Client).RemoveGroup))
 }
 
@@ -330,7 +330,7 @@ func groupSet(env *command.Env) *cobra.Command {
 func tokenCommand(env *command.Env) *cobra.Command {
 	return command.Group("token", "Manage API tokens",
 		"  sauh token add 'joe@pve!backup'\n  sauh acl add /vms 'joe@pve!backup' PVEVMUser",
-		tokenList(env), tokenAdd(env), tokenSet(env), remover(env, "token", "NAME@REALM!TOKEN", "'joe@pve!backup'",
+		tokenList(env), tokenAdd(env), tokenSet(env), removeCommand(env, "token", "NAME@REALM!TOKEN", "'joe@pve!backup'",
 			"Delete an API token and its permissions", (*client.Client).RemoveToken))
 }
 

@@ -62,11 +62,11 @@ func listBackups(env *command.Env) *cobra.Command {
 			rows := [][]string{{"BACKUP", "GUEST", "TYPE", "TIME", "SIZE", "NODE", "PROTECTED", "VERIFIED", "NOTES"}}
 			for _, b := range all {
 				notes, _, _ := strings.Cut(b.Notes, "\n")
-				notes = strings.TrimSpace(relation(b) + " " + notes)
+				notes = strings.TrimSpace(ownershipLabel(b) + " " + notes)
 				rows = append(rows, []string{
 					b.ID, output.Number(int(b.VMID)), backupKind(b.Type), env.FormatTime(b.Time),
 					units.FormatBytes(b.Size),
-					backupNode(b), output.YesNo(b.Protected), verified(b), notes,
+					backupNode(b), output.YesNo(b.Protected), verificationLabel(b), notes,
 				})
 			}
 			output.Table(w, rows...)
@@ -75,8 +75,8 @@ func listBackups(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// relation marks a backup that is not known to be of the guest that has its ID.
-func relation(b client.Backup) string {
+// ownershipLabel marks a backup that is not known to belong to the guest that now has its ID.
+func ownershipLabel(b client.Backup) string {
 	switch {
 	case b.Former:
 		return "[former]"
@@ -105,7 +105,7 @@ func backupNode(b client.Backup) string {
 	return b.Node
 }
 
-func verified(b client.Backup) string {
+func verificationLabel(b client.Backup) string {
 	switch v := b.Verification; {
 	case v == nil:
 		return ""
@@ -116,7 +116,7 @@ func verified(b client.Backup) string {
 	}
 }
 
-func holderFlag(cmd *cobra.Command) *string {
+func backupNodeFlag(cmd *cobra.Command) *string {
 	return cmd.Flags().String("node", "", "node that has the backup (default: search all nodes)")
 }
 
@@ -125,7 +125,7 @@ func showBackup(env *command.Env) *cobra.Command {
 		Use: "show BACKUP", Short: "Show a backup and the guest configuration in it", Args: command.Args("BACKUP"),
 		Example: "  sauh backup show " + exampleBackup,
 	}
-	node, out := holderFlag(cmd), env.OutputFlag(cmd)
+	node, out := backupNodeFlag(cmd), env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		b, err := c.FindBackup(ctx, *node, args[0])
 		if err != nil {
@@ -142,7 +142,7 @@ func showBackup(env *command.Env) *cobra.Command {
 			shown.Omitted = omittedIn(b, shown.Config)
 		}
 		err = out.Print(shown, func(w io.Writer) {
-			verification := verified(b)
+			verification := verificationLabel(b)
 			if verification != "" {
 				verification += " (" + env.FormatTime(b.Verification.Time) + ")"
 			}
@@ -192,7 +192,7 @@ func setBackup(env *command.Env) *cobra.Command {
 		Use: "set BACKUP", Short: "Update a backup's notes or protection", Args: command.Args("BACKUP"),
 		Example: "  sauh backup set " + exampleBackup + " --protected --notes 'before the upgrade'",
 	}
-	node := holderFlag(cmd)
+	node := backupNodeFlag(cmd)
 	set := command.SettingFlags(cmd.Flags(),
 		command.Setting{Flag: "notes", Key: "notes", Help: "notes; an empty text removes them"},
 		command.Setting{
@@ -224,7 +224,7 @@ func removeBackup(env *command.Env) *cobra.Command {
 			"maintenance, about a week later. On a terminal, the command asks for confirmation.",
 		Example: "  sauh backup remove " + exampleBackup,
 	}
-	node, confirm := holderFlag(cmd), env.ConfirmFlag(cmd)
+	node, confirm := backupNodeFlag(cmd), env.ConfirmFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		b, err := c.FindBackup(ctx, *node, args[0])
 		if err == nil {

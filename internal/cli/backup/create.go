@@ -82,14 +82,14 @@ func splitByNode(
 	}
 	byNode := map[string]map[string]string{}
 	for _, id := range selected {
-		own, ok := byNode[nodes[id]]
+		nodeParams, ok := byNode[nodes[id]]
 		if !ok {
-			own = maps.Clone(params)
-			delete(own, "vmid")
-			byNode[nodes[id]] = own
+			nodeParams = maps.Clone(params)
+			delete(nodeParams, "vmid")
+			byNode[nodes[id]] = nodeParams
 		}
 		if len(o.VMIDs) > 0 {
-			own["vmid"] = strings.TrimPrefix(own["vmid"]+","+id.String(), ",")
+			nodeParams["vmid"] = strings.TrimPrefix(nodeParams["vmid"]+","+id.String(), ",")
 		}
 	}
 	return byNode, nil
@@ -117,7 +117,8 @@ func create(ctx context.Context, env *command.Env, c *client.Client, byNode map[
 	for _, node := range slices.Sorted(maps.Keys(tasks)) {
 		err := env.WaitTask(ctx, c, tasks[node], "backup on "+node, nil)
 		if ctx.Err() == nil {
-			err = cmp.Or(err, printCreated(ctx, env, c, tasks[node])) // an unreachable node fails both
+			// if the node is unreachable, both calls fail; report it once
+			err = cmp.Or(err, printCreated(ctx, env, c, tasks[node]))
 		}
 		failures = append(failures, err)
 	}

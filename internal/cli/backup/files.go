@@ -39,7 +39,7 @@ func filesCommand(env *command.Env) *cobra.Command {
 			"  sauh backup files " + exampleBackup + " /scsi0-part1/etc --save etc.tar.zst --tar",
 		Args: command.OptionalArgs(1, "BACKUP", "PATH"),
 	}
-	node, out := holderFlag(cmd), env.OutputFlag(cmd)
+	node, out := backupNodeFlag(cmd), env.OutputFlag(cmd)
 	save := cmd.Flags().String("save", "", "download PATH to this new file, or to standard output with -")
 	asTar := cmd.Flags().Bool("tar", false, "with --save, download a .tar.zst archive")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -116,7 +116,7 @@ type download struct {
 	open     func() (client.Download, error)
 }
 
-// saveAs gives the download its name only when it is complete.
+// saveAs writes to a temporary file, and renames it to file only when the download is complete.
 func (d download) saveAs(file string) error {
 	if file == "-" {
 		_, err := d.copyTo(d.env.Stdout)
@@ -130,7 +130,7 @@ func (d download) saveAs(file string) error {
 	if err != nil {
 		return fmt.Errorf("create %s: %w", file, errors.Unwrap(err))
 	}
-	defer func() { _ = os.Remove(partial.Name()) }() // it is gone after a success
+	defer func() { _ = os.Remove(partial.Name()) }() // after a success, it has been renamed
 	summary, err := d.copyTo(partial)
 	if err == nil {
 		err = partial.Sync()

@@ -83,8 +83,8 @@ func (f optionFlags) params(cmd *cobra.Command) (map[string]string, error) {
 	return params, nil
 }
 
-// newParams is [optionFlags.params] for a new run or job. It adds the guests, which are IDs, and the defaults in which
-// this command line differs from the API.
+// newParams is [optionFlags.params] for a new run or job. It adds the guest IDs, and the defaults in which this command
+// line differs from the API.
 func (f optionFlags) newParams(cmd *cobra.Command, guests []string) (map[string]string, error) {
 	params, err := f.params(cmd)
 	if err != nil {

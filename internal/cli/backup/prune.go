@@ -74,7 +74,7 @@ func pruneBackups(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// retentionFlags adds the --keep flags, and returns a function that gives the text of prune-backups.
+// retentionFlags adds the --keep flags. The returned function formats them as a value of prune-backups.
 func retentionFlags(cmd *cobra.Command) func() string {
 	names := keepRules()
 	for i, what := range []string{"", "hours", "days", "weeks", "months", "years"} {

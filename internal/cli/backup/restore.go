@@ -69,7 +69,7 @@ and HA rules, as far as you may set them. The task names the rest. A copy of an 
 			r.Bandwidth.KiB = api.NoLimit
 		}
 		if len(args) == 1 {
-			if err := refuseSuccessor(ctx, c, *node, r); err != nil {
+			if err := checkSameGuest(ctx, c, *node, r); err != nil {
 				return err
 			}
 		}
@@ -126,13 +126,14 @@ func overrides(cmd *cobra.Command, kind model.GuestKind, pairs []string) (map[st
 	return params, nil
 }
 
-// refuseSuccessor keeps a restore without an ID from replacing another guest that has got the backup's ID.
-func refuseSuccessor(ctx context.Context, c *client.Client, node string, r api.GuestRestoreRequest) error {
+// checkSameGuest is for a restore without a VMID argument. It fails if the guest that now has the backup's ID is not
+// known to be the guest in the backup, so that the restore does not replace it.
+func checkSameGuest(ctx context.Context, c *client.Client, node string, r api.GuestRestoreRequest) error {
 	g, err := c.Guest(ctx, r.VMID)
 	if err != nil {
 		return nil //nolint:nilerr // runRestore reports it
 	}
-	b := client.Backup{Unassigned: true} // an archive's path is in no list
+	b := client.Backup{Unassigned: true} // an archive given by its path is in no backup list, so its guest is unknown
 	if !path.IsAbs(r.Archive) {
 		if b, err = c.FindBackup(ctx, cmp.Or(node, g.Node), r.Archive); err != nil || !b.Former && !b.Unassigned {
 			return err
@@ -238,7 +239,7 @@ func runVerify(ctx context.Context, env *command.Env, c *client.Client, node str
 	if !r.Boot {
 		return nil
 	}
-	return c.WaitTask(ctx, upid, func(line string) { // it has ended, so this only reads its log
+	return c.WaitTask(ctx, upid, func(line string) { // the task has ended, so this only reads its log
 		if _, evidence, ok := strings.Cut(line, api.BootEvidence); ok {
 			env.Say("%s%s", api.BootEvidence, evidence)
 		}

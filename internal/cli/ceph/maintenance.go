@@ -108,7 +108,8 @@ func cephLog(env *command.Env) *cobra.Command {
 const serviceHelp = "SERVICE is one daemon (osd.2, mon.n1) or a kind (mon, mgr, osd). The default is all of the " +
 	"node's.\n"
 
-// serviceCommand returns a command that applies verb to the daemons of --node; done is the verb's past tense.
+// serviceCommand completes a command that starts, stops or restarts the Ceph daemons of --node. done is the past tense
+// of its verb, for the success message.
 func serviceCommand(env *command.Env, cmd *cobra.Command, done string,
 	start func(ctx context.Context, c *client.Client, node, service string) (string, error),
 ) *cobra.Command {

@@ -65,8 +65,8 @@ type cephSetup struct {
 	size int64
 	pool string
 
-	resume bool
-	empty  bool // no monitor existed when the setup began
+	resume     bool
+	noMonitors bool // no monitor existed when the setup began
 }
 
 func (s *cephSetup) run(ctx context.Context) error {
@@ -104,8 +104,8 @@ func (s *cephSetup) create(ctx context.Context, local string, nodes []string) er
 	daemon := func(kind, name string, nodes []string) []cephStep {
 		return steps(name, nodes, func(n string) (string, error) { return s.c.CreateCephDaemon(ctx, n, kind) })
 	}
-	voters := nodes[:min(3, len(nodes))]
-	mons, err := s.nodesWithout(ctx, "mon", voters)
+	monNodes := nodes[:min(3, len(nodes))]
+	mons, err := s.nodesWithout(ctx, "mon", monNodes)
 	if err != nil {
 		return err
 	}
@@ -114,7 +114,7 @@ func (s *cephSetup) create(ctx context.Context, local string, nodes []string) er
 			return err
 		}
 	}
-	mgrs, err := s.nodesWithout(ctx, "mgr", voters)
+	mgrs, err := s.nodesWithout(ctx, "mgr", monNodes)
 	if err != nil {
 		return err
 	}
@@ -136,7 +136,7 @@ func (s *cephSetup) begin(ctx context.Context, node string, nodes []string) erro
 	conf, err := s.c.CephConf(ctx)
 	switch {
 	case s.resume:
-		s.empty = err == nil && len(ceph.Mons([]byte(conf))) == 0
+		s.noMonitors = err == nil && len(ceph.Mons([]byte(conf))) == 0
 		return err
 	case errors.Is(err, model.ErrNotFound): // with an existing Ceph cluster, the check would only report disks in use
 		if err := s.checkDisks(ctx, nodes); err != nil {
@@ -147,34 +147,34 @@ func (s *cephSetup) begin(ctx context.Context, node string, nodes []string) erro
 	if errors.Is(err, model.ErrExists) {
 		return fmt.Errorf("%w; use --resume to continue an interrupted setup", err)
 	}
-	s.empty = err == nil
+	s.noMonitors = err == nil
 	return err
 }
 
 // checkDisks checks the OSD disk on every node before anything is created.
 func (s *cephSetup) checkDisks(ctx context.Context, nodes []string) error {
-	var wrong []string
+	var problems []string
 	for _, n := range nodes {
 		if err := s.c.CheckCephOSD(ctx, n, s.path, s.size); err != nil {
-			wrong = append(wrong, n+": "+err.Error())
+			problems = append(problems, n+": "+err.Error())
 		}
 	}
-	if wrong != nil {
-		return fmt.Errorf("nothing was created: %s", strings.Join(wrong, "; "))
+	if problems != nil {
+		return fmt.Errorf("nothing was created: %s", strings.Join(problems, "; "))
 	}
 	return ctx.Err()
 }
 
 // nodesWithout returns the nodes that have no daemon of that kind yet.
 func (s *cephSetup) nodesWithout(ctx context.Context, kind string, nodes []string) ([]string, error) {
-	if s.empty && kind == "mon" || !s.resume {
+	if s.noMonitors && kind == "mon" || !s.resume {
 		return nodes, nil // there is no monitor to query, or no daemon can exist yet
 	}
 	have, err := s.c.CephHosts(ctx, kind)
 	return slices.DeleteFunc(slices.Clone(nodes), func(n string) bool { return slices.Contains(have, n) }), err
 }
 
-// cephStep is a task on a node; what names its result.
+// cephStep is a task on a node. what names the task in messages, such as "monitor".
 type cephStep struct {
 	what, node string
 	start      func(node string) (upid string, err error)

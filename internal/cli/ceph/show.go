@@ -29,11 +29,11 @@ func cephQuery(
 		if err != nil {
 			return err
 		}
-		var broken error
-		if err := out.Print(response, func(w io.Writer) { broken = show(w, response) }); err != nil {
+		var showErr error
+		if err := out.Print(response, func(w io.Writer) { showErr = show(w, response) }); err != nil {
 			return err
 		}
-		return broken
+		return showErr
 	})
 	return cmd
 }

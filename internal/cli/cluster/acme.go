@@ -28,7 +28,7 @@ func acmeCommand(env *command.Env) *cobra.Command {
 			plugin, acmePluginEdit(env, "set"), acmePluginList(env), acmePluginRemove(env)))
 }
 
-// followTask prints the log of the task that start starts, and then done.
+// followTask calls start, prints the log of the task that it returns, and prints the message done if the task succeeds.
 func followTask(
 	ctx context.Context, env *command.Env, c *client.Client, what, done string, start func() (string, error),
 ) error {

@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	// addressWait covers a restart of the agent and an election on a slow machine.
+	// addressWait covers a restart of the agent (the per-node daemon) and an etcd leader election on a slow machine.
 	addressWait = 2 * time.Minute
 	addressPoll = 250 * time.Millisecond
 )
 
 func nodeAddress(env *command.Env) *cobra.Command {
 	var r api.AddressChange
-	var moved, noWait bool
+	var alreadyMoved, noWait bool
 	cmd := &cobra.Command{
 		Use: "address NODE", Short: "Change a node's management or cluster address",
 		Long: "Assign the new address to an interface of the node first. The node's agent restarts, " +
@@ -39,16 +39,16 @@ func nodeAddress(env *command.Env) *cobra.Command {
 	cmd.Flags().StringVar(&r.Cluster, "cluster", "", "new address on the cluster network")
 	cmd.Flags().BoolVar(&r.KeepOld, "keep-old", false,
 		"the old address stays assigned, so a Ceph monitor can keep using it")
-	cmd.Flags().BoolVar(&moved, "moved", false, "only record where an unreachable node is now")
+	cmd.Flags().BoolVar(&alreadyMoved, "moved", false, "only record where an unreachable node is now")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "do not wait until the node is back under its new addresses")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		node, change := args[0], c.ChangeAddresses
 		switch {
 		case r.Mgmt == "" && r.Cluster == "":
 			return command.UsageError(cmd, "nothing to change: specify --mgmt or --cluster")
-		case moved && r.KeepOld:
+		case alreadyMoved && r.KeepOld:
 			return command.UsageError(cmd, "--keep-old does not apply to --moved")
-		case moved:
+		case alreadyMoved:
 			change = c.RecordMove
 		}
 		to, err := change(ctx, node, r)
@@ -61,10 +61,10 @@ func nodeAddress(env *command.Env) *cobra.Command {
 				node,
 			)
 			return nil
-		case noWait && !moved:
+		case noWait && !alreadyMoved:
 			env.Say("node %s is switching to %s (management) and %s (cluster)", node, to.Mgmt, to.Cluster)
 			return nil
-		case !moved:
+		case !alreadyMoved:
 			if err := awaitAddresses(ctx, c, node, to); err != nil {
 				return err
 			}

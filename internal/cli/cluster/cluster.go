@@ -82,8 +82,8 @@ func clusterCreate(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// maxValid is the agent's limit on the validity of a join key.
-const maxValid = 7 * 24 * time.Hour
+// maxKeyValidity is the limit that the agent (the per-node daemon) sets on the validity of a join key.
+const maxKeyValidity = 7 * 24 * time.Hour
 
 func clusterKey(env *command.Env) *cobra.Command {
 	valid := time.Hour
@@ -98,7 +98,7 @@ func clusterKey(env *command.Env) *cobra.Command {
 		if valid < time.Second {
 			return command.UsageError(cmd, "--valid must be at least 1s, not %s", valid)
 		}
-		if valid > maxValid {
+		if valid > maxKeyValidity {
 			return command.UsageError(cmd, "--valid must be at most 168h (seven days), not %s", valid)
 		}
 		k, err := c.ClusterKey(ctx, valid)
@@ -189,6 +189,7 @@ func clusterStatus(env *command.Env) *cobra.Command {
 	return cmd
 }
 
+// printCluster prints the quorum and the table of nodes. A node's epoch rises each time it is fenced.
 func printCluster(env *command.Env, w io.Writer, st api.ClusterStatus) {
 	quorate := output.YesNo(st.Quorate)
 	if !st.Quorate {
@@ -250,9 +251,9 @@ func clusterLeave(env *command.Env) *cobra.Command {
 		Long: "Remove this node from the cluster. The node must have no guests, and the remaining voters that are\n" +
 			"online must have quorum without it. On a terminal, the command asks for confirmation.",
 	}
-	sure := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
+	confirmed := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
-		if _, tty := output.Terminal(env.Stdin); tty && !*sure {
+		if _, tty := output.Terminal(env.Stdin); tty && !*confirmed {
 			st, err := c.ClusterStatus(ctx)
 			if err != nil {
 				return err

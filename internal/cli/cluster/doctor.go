@@ -26,7 +26,7 @@ const (
 	foundErrors   command.ExitStatus = 3
 )
 
-// Examiner examines this machine without an agent.
+// Examiner runs the checks of `sauh doctor` on this machine without an agent (the per-node daemon).
 type Examiner func(ctx context.Context) doctor.Node
 
 // startupWait is how long `sauh doctor` retries an agent that may still be starting, and startupPoll is how often.
@@ -80,8 +80,8 @@ func examine(ctx context.Context, env *command.Env, local Examiner, node string)
 	noAgent := false
 	wait.Retry(ctx, startupWait, startupPoll, func() bool {
 		e, err = c.Doctor(ctx, node)
-		var gone *client.UnreachableError
-		noAgent = errors.As(err, &gone) && !strings.HasPrefix(gone.Address, "https://") &&
+		var unreachable *client.UnreachableError
+		noAgent = errors.As(err, &unreachable) && !strings.HasPrefix(unreachable.Address, "https://") &&
 			!errors.Is(err, fs.ErrPermission)
 		return noAgent || errors.Is(err, model.ErrUnavailable) // for example while it rejoins the cluster
 	})

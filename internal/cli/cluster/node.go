@@ -28,7 +28,7 @@ func nodeCommand(env *command.Env) *cobra.Command {
 		nodeDown(env))
 }
 
-// nodeDown returns the command that the unit sauh-drain runs while the machine shuts down.
+// nodeDown returns the command that the systemd unit sauh-drain runs while the machine shuts down.
 func nodeDown(env *command.Env) *cobra.Command {
 	var reboot bool
 	cmd := &cobra.Command{
@@ -181,10 +181,11 @@ func printNode(w io.Writer, in api.NodeInfo) {
 		ksmSummary(in.KSM), "Sauh", in.Version, "QEMU", in.QEMU,
 		"Acceleration", accel, "CPU level", cpuLevels(in), "Agent PID", output.Number(in.AgentPID), "Cluster member",
 		output.YesNo(in.ClusterMember),
-	}, append(storeFacts(in.Store), guardFacts(in)...)...)...)
+	}, append(storeFields(in.Store), guardFields(in)...)...)...)
 }
 
-func storeFacts(s *api.StoreStatus) []string {
+// storeFields describes this node's member or client of the store (the cluster's etcd).
+func storeFields(s *api.StoreStatus) []string {
 	switch {
 	case s == nil:
 		return nil
@@ -196,7 +197,9 @@ func storeFacts(s *api.StoreStatus) []string {
 	return []string{"Store", s.State + ", " + units.FormatBytes(s.SizeBytes) + " of " + units.FormatBytes(s.QuotaBytes)}
 }
 
-func guardFacts(in api.NodeInfo) []string {
+// guardFields describes the guard (the node's self-fencing daemon), the lease that it enforces, and the epoch, which
+// rises each time the node is fenced.
+func guardFields(in api.NodeInfo) []string {
 	g := in.Guard
 	if !g.Connected {
 		return []string{
@@ -229,7 +232,8 @@ func ksmSummary(m api.KSMStatus) string {
 	return units.FormatBytes(m.Saved) + " saved, idle"
 }
 
-// cpuLevels describes the node's CPU level and the level common to all nodes (cpu: sauh).
+// cpuLevels describes the node's x86-64 microarchitecture level, and the level common to all nodes, which the CPU model
+// "sauh" selects.
 func cpuLevels(in api.NodeInfo) string {
 	if in.CPULevel == "" {
 		return "unknown"

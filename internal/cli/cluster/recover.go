@@ -94,7 +94,9 @@ func clusterBackup(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// backupPath refuses what replacing a file would destroy or hide, such as a device or a missing mount.
+// backupPath returns the path to write the backup to. If file is a directory, the backup gets the suggested name in it.
+// It refuses to replace anything but an empty file or an earlier backup, and a missing parent directory, which may be a
+// missing mount.
 func backupPath(file, suggested string) (string, error) {
 	info, err := os.Lstat(file)
 	if target, statErr := os.Stat(file); statErr == nil && target.IsDir() {
@@ -244,8 +246,8 @@ func clusterRecover(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// apiRestart is how long a recovering node may fail to report on the task, because its API restarts.
-const apiRestart = 2 * time.Minute
+// apiRestartTimeout is how long a recovering node may fail to report on the task, because its API restarts.
+const apiRestartTimeout = 2 * time.Minute
 
 func followRecovery(ctx context.Context, env *command.Env, c *client.Client, upid string) error {
 	for shown, progress := 1, time.Now(); ; { // the first line only names the task
@@ -260,7 +262,7 @@ func followRecovery(ctx context.Context, env *command.Env, c *client.Client, upi
 				fmt.Fprintln(env.Stderr, line)
 			}
 		}, nil)
-		if failed := new(client.TaskError); err == nil || errors.As(err, &failed) || time.Since(progress) > apiRestart {
+		if failed := new(client.TaskError); err == nil || errors.As(err, &failed) || time.Since(progress) > apiRestartTimeout {
 			return err
 		}
 		if !wait.Sleep(ctx, command.PollMax) {

@@ -28,12 +28,13 @@ confirmation. They become orphaned: their configurations, IDs and disks are kept
 discard them with 'sauh vm orphan'. If the command is interrupted, run it again.`,
 	}
 	force := cmd.Flags().Bool("force", false, "remove the node even if it owns guests, which become orphaned")
-	sure := cmd.Flags().BoolP("yes", "y", false, "with --force, do not ask for confirmation")
+	confirmed := cmd.Flags().BoolP("yes", "y", false, "with --force, do not ask for confirmation")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if *force {
-			return forceRemove(ctx, env, c, args[0], *sure)
+			return forceRemove(ctx, env, c, args[0], *confirmed)
 		}
-		plan, _ := c.PlanRemoval(ctx, args[0]) // only for the references; the removal reports what is wrong
+		// only to list the settings that name the node; RemoveNode reports any error
+		plan, _ := c.PlanRemoval(ctx, args[0])
 		if err := c.RemoveNode(ctx, args[0]); err != nil {
 			return err
 		}
@@ -44,15 +45,15 @@ discard them with 'sauh vm orphan'. If the command is interrupted, run it again.
 	return cmd
 }
 
-func forceRemove(ctx context.Context, env *command.Env, c *client.Client, node string, sure bool) error {
+func forceRemove(ctx context.Context, env *command.Env, c *client.Client, node string, confirmed bool) error {
 	plan, err := c.PlanRemoval(ctx, node)
-	// an interrupted removal may have deleted the record
-	if err != nil && (!sure || !errors.Is(err, model.ErrNotFound)) {
+	// An interrupted removal may already have deleted the node's record, so --yes continues without a plan.
+	if err != nil && (!confirmed || !errors.Is(err, model.ErrNotFound)) {
 		return err
 	}
 	printGuestsToOrphan(env.Stdout, plan)
 	printReferences(env.Stdout, plan)
-	if !sure {
+	if !confirmed {
 		if _, tty := output.Terminal(env.Stdin); !tty {
 			return fmt.Errorf("nothing was changed; to remove the node, run 'sauh cluster remove %s --force --yes'",
 				node)

@@ -72,7 +72,7 @@ failure. It runs in the cluster, so it continues if this command is interrupted 
 	return cmd
 }
 
-// planUpdate first refreshes the package lists of the nodes that are online.
+// planUpdate refreshes the package lists of the online nodes, and returns the plan of a rolling update.
 func planUpdate(
 	ctx context.Context, c *client.Client, o rollout.UpdateOptions, dryRun bool,
 ) (p rollout.UpdatePlan, err error) {
@@ -105,8 +105,8 @@ func planUpdate(
 	return c.PlanUpdate(ctx, o)
 }
 
-// namedPackages is how many packages of a node the plan names.
-const namedPackages = 5
+// maxListedPackages is how many of a node's packages the printed plan lists by name.
+const maxListedPackages = 5
 
 func printUpdatePlan(w io.Writer, plan rollout.UpdatePlan, o rollout.UpdateOptions) {
 	nodes, guests := [][]string{{"NODE", "PACKAGES", "REBOOT"}}, [][]string{{"GUEST", "NAME", "NODE", "ACTION", "NOTE"}}
@@ -114,8 +114,8 @@ func printUpdatePlan(w io.Writer, plan rollout.UpdatePlan, o rollout.UpdateOptio
 		rollout.Live: "migrates away and back", rollout.Restart: "restarts twice", rollout.Stays: "cannot migrate",
 	}
 	for _, n := range plan.Nodes {
-		packages, reboot := strings.Join(n.Packages[:min(namedPackages, len(n.Packages))], ", "), "no"
-		if more := len(n.Packages) - namedPackages; more > 0 {
+		packages, reboot := strings.Join(n.Packages[:min(maxListedPackages, len(n.Packages))], ", "), "no"
+		if more := len(n.Packages) - maxListedPackages; more > 0 {
 			packages += fmt.Sprintf(" and %d more", more)
 		}
 		switch {

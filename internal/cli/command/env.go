@@ -28,7 +28,8 @@ type Env struct {
 	Stderr io.Writer
 	Getenv func(string) string
 	Now    func() time.Time
-	// Socket is the local agent's socket unless SAUH_SOCKET is set; "" means [client.DefaultSocket].
+	// Socket is the socket of the local agent (the per-node daemon) unless SAUH_SOCKET is set; "" means
+	// [client.DefaultSocket].
 	Socket string
 	// Dispatch runs another command line in this environment. It is set before any command runs.
 	Dispatch func(ctx context.Context, args ...string) error

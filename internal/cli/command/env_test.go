@@ -27,7 +27,8 @@ func TestControlCharactersAreEscaped(t *testing.T) {
 	}
 }
 
-// While a node's agent is down, root's commands there must not go to the cluster of an earlier login.
+// While a node's agent (the per-node daemon) is down, root's commands there must not go to the cluster of an earlier
+// login.
 func TestRootIgnoresSavedLoginWhileAgentIsDown(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("needs root")

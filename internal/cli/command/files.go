@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/textfile"
 )
 
-// maxTextFile is the size limit of a request's body and of a configuration file.
+// maxTextFile is the API's size limit for a request body and for a configuration file.
 const maxTextFile = 512 << 10
 
 // ReadTextFile reads a text file that a flag names, as UTF-8 with LF line ends.

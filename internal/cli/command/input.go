@@ -97,7 +97,7 @@ func (env *Env) ReadSecret(what string) (string, error) {
 		return "", fmt.Errorf("the %s on standard input is longer than %d KiB; check the input", what, maxSecret>>10)
 	}
 	if len(line)%2 == 1 && strings.HasSuffix(line, "\x00\n") { // UTF-16LE, in which a line feed has a second byte
-		rest, _ := io.ReadAll(io.LimitReader(env.Stdin, 1)) // without it, the line is refused below
+		rest, _ := io.ReadAll(io.LimitReader(env.Stdin, 1)) // if the read fails, secretLine rejects the line
 		line += string(rest)
 	}
 	if line, err = secretLine(what, []byte(line)); err == nil && line == "" {

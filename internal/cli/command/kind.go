@@ -9,8 +9,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// WrongKind returns the error for a command that was given a guest of the other kind. It names the same command in
-// the group for that kind, if there is one. vms and containers are the two top-level groups, such as "qm" and "pct".
+// WrongKind returns the error for a VM command that was given a container, or the reverse. It names the equivalent
+// command for that kind of guest, if there is one. vms and containers are the two top-level groups, such as "qm" and
+// "pct".
 func WrongKind(cmd *cobra.Command, g model.Guest, vms, containers string) error {
 	what, group := "a virtual machine", vms
 	if g.Kind() == model.CT {
@@ -26,7 +27,7 @@ func WrongKind(cmd *cobra.Command, g model.Guest, vms, containers string) error 
 	return fmt.Errorf("guest %d is %s, which has no command '%s'; see 'sauh %s --help'", g.VMID, what, verb, group)
 }
 
-// counterparts returns what a command may be called for the other kind of guest.
+// counterparts returns the other names that the command verb may have for the other kind of guest.
 func counterparts(verb string) (names []string) {
 	for _, pair := range [][2]string{
 		{"disk resize", "resize"},

@@ -8,8 +8,8 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 )
 
-// CallWithName returns the RunE of a command that passes its only argument to a client method, and then prints done,
-// a format for that argument.
+// CallWithName returns the RunE of a command that passes its only argument to a client method. On success it prints
+// done, a format string that takes the argument.
 func (env *Env) CallWithName(
 	call func(*client.Client, context.Context, string) error, done string,
 ) func(*cobra.Command, []string) error {

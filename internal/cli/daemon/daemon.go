@@ -1,4 +1,7 @@
-// Package daemon implements `sauh agent` and `sauh guard`, and the hidden commands that run their child processes.
+// Package daemon implements the commands that run a node's two daemons, and the hidden commands that run their child
+// processes. `sauh agent` runs the store (the cluster's etcd), the API and the guests. `sauh guard` is the self-fencing
+// daemon: it holds the watchdog, and freezes or kills HA-managed guests when the node's lease runs out.
+//
 // It is the only command package that imports the daemons' drivers. Start reading at [Commands].
 package daemon
 
@@ -77,7 +80,8 @@ func agentProbe() *cobra.Command {
 	}
 }
 
-// storageProbe returns the probe for a place: a directory, whose path begins with '/', or a value from storage.Probed.
+// storageProbe returns the health check for a storage. place is a directory, whose path begins with '/', or a value
+// from storage.Probed, which begins with the driver's scheme.
 func storageProbe(place, name string) func(context.Context) error {
 	switch kind, _, _ := strings.Cut(place, ":"); kind + ":" {
 	case dir.Scheme:

@@ -116,8 +116,8 @@ func confirmFlag(env *command.Env, cmd *cobra.Command) func(action, node string)
 	}
 }
 
-// finish waits for the task of a request and reports the result.
-func finish(ctx context.Context, env *command.Env, c *client.Client, upid, what, done string) error {
+// waitAndReport waits for a task, and prints the message done if it succeeds.
+func waitAndReport(ctx context.Context, env *command.Env, c *client.Client, upid, what, done string) error {
 	if err := env.WaitTask(ctx, c, upid, what, nil); err != nil {
 		return err
 	}
@@ -139,7 +139,7 @@ func diskWipe(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return finish(ctx, env, c, upid, "wipe of "+args[0], args[0]+" wiped")
+		return waitAndReport(ctx, env, c, upid, "wipe of "+args[0], args[0]+" wiped")
 	})
 	return cmd
 }
@@ -155,7 +155,7 @@ func diskInit(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return finish(ctx, env, c, upid, "initialization of "+args[0], args[0]+" initialized")
+		return waitAndReport(ctx, env, c, upid, "initialization of "+args[0], args[0]+" initialized")
 	})
 	return cmd
 }

@@ -99,7 +99,7 @@ func createCommand(env *command.Env, noun string, p *api.NewDiskPool) *cobra.Com
 		if err != nil {
 			return err
 		}
-		return finish(ctx, env, c, upid, "creation of "+noun+" "+p.Name, noun+" "+p.Name+" created")
+		return waitAndReport(ctx, env, c, upid, "creation of "+noun+" "+p.Name, noun+" "+p.Name+" created")
 	})
 	return cmd
 }
@@ -128,7 +128,7 @@ func destroyCommand(env *command.Env, noun string, kind api.DiskPoolKind) *cobra
 		if err != nil {
 			return err
 		}
-		return finish(ctx, env, c, upid, "removal of "+what, what+" destroyed")
+		return waitAndReport(ctx, env, c, upid, "removal of "+what, what+" destroyed")
 	})
 	return cmd
 }

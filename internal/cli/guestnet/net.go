@@ -88,7 +88,7 @@ func list(env *command.Env) *cobra.Command {
 				})
 			}
 			output.Table(w, rows...)
-			// The changes need SDN.Audit on /sdn, which the list does not.
+			// Reading the pending changes needs SDN.Audit on /sdn. The list does not, so an error is ignored.
 			if pending, err := c.NetworkChanges(ctx); err == nil && len(pending.Changes)+len(pending.Problems) > 0 {
 				env.Warn("NOTE: this list omits pending changes; see 'sauh net diff'")
 			}

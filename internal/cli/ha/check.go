@@ -60,7 +60,7 @@ func printCheck(w io.Writer, check api.HACheck) {
 		if g.Verdict == api.HAProtected {
 			loss = dataLoss(g.LossSeconds)
 		}
-		rows = append(rows, []string{g.SID, g.Node, g.Verdict, g.To, loss, details(g)})
+		rows = append(rows, []string{g.SID, g.Node, g.Verdict, g.To, loss, verdictDetails(g)})
 	}
 	output.Table(w, rows...)
 	fmt.Fprintf(w, "\n%d protected, %d unprotected, %d down, %d inactive.\n",
@@ -70,7 +70,7 @@ func printCheck(w io.Writer, check api.HACheck) {
 			output.Enumerate(check.Unchecked))
 	}
 	for _, g := range check.Guests {
-		printLeft(w, g)
+		printLeftBehind(w, g)
 	}
 }
 
@@ -81,28 +81,29 @@ func dataLoss(seconds float64) string {
 	return fmt.Sprintf("up to %.0f s", math.Ceil(seconds))
 }
 
-// details returns why a guest is not protected, or what it would start without.
-func details(p api.HAProtection) string {
+// verdictDetails returns why HA would not recover a guest, or else the volumes that the guest would be recovered
+// without.
+func verdictDetails(p api.HAProtection) string {
 	if len(p.Without) > 0 {
 		return "without " + strings.Join(p.Without, "; ")
 	}
 	return p.Reason
 }
 
-// protection formats the verdict as a sentence.
-func protection(p *api.HAProtection) string {
+// formatVerdict says in a sentence whether HA would recover a guest if its node failed.
+func formatVerdict(p *api.HAProtection) string {
 	switch {
 	case p == nil:
 		return "unknown"
 	case p.Verdict != api.HAProtected:
 		return "no: " + p.Reason
 	}
-	return strings.TrimSuffix(fmt.Sprintf("yes, on %s (data loss: %s), %s", p.To, dataLoss(p.LossSeconds), details(*p)),
+	return strings.TrimSuffix(fmt.Sprintf("yes, on %s (data loss: %s), %s", p.To, dataLoss(p.LossSeconds), verdictDetails(*p)),
 		", ")
 }
 
-// printLeft reports what earlier recoveries have left behind.
-func printLeft(w io.Writer, p api.HAProtection) {
+// printLeftBehind lists the volumes that earlier recoveries had to detach because only the failed node has them.
+func printLeftBehind(w io.Writer, p api.HAProtection) {
 	kind, _, _ := strings.Cut(p.SID, ":")
 	for _, l := range p.Left {
 		fmt.Fprintf(w, "%s was recovered without %s (%s); see `sauh %s reattach %s --list`.\n",

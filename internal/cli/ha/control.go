@@ -42,7 +42,7 @@ func MoveResource(ctx context.Context, c *client.Client, out *command.Printer, s
 		return err
 	}
 	if len(mv.Blocking) > 0 {
-		return fmt.Errorf("%s cannot %s to %s: %s; see 'sauh ha rules list'", mv.SID, kind, mv.Node, blocking(mv))
+		return fmt.Errorf("%s cannot %s to %s: %s; see 'sauh ha rules list'", mv.SID, kind, mv.Node, describeBlockers(mv))
 	}
 	return out.Print(mv, func(w io.Writer) {
 		fmt.Fprintf(w, "%s: requested to %s to %s; run 'sauh ha status' to follow the progress\n",
@@ -57,8 +57,8 @@ func MoveResource(ctx context.Context, c *client.Client, out *command.Printer, s
 	})
 }
 
-// blocking describes the rules that block a migration.
-func blocking(mv api.HAMove) string {
+// describeBlockers describes the rules that block a migration.
+func describeBlockers(mv api.HAMove) string {
 	var parts []string
 	for _, b := range mv.Blocking {
 		if b.Cause == "node-affinity" {
@@ -116,14 +116,14 @@ func SetMaintenance(ctx context.Context, env *command.Env, c *client.Client, nod
 	if err := c.HAMaintenance(ctx, node, on); err != nil {
 		return err
 	}
-	was := slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool {
+	wasInMaintenance := slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool {
 		return n.Node == node && n.Mode == "maintenance"
 	})
 	arm := rearmCommands(st, node)
 	switch {
 	case !slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool { return n.Node == node }):
 		env.Say("%s is a witness and has no guests, so maintenance mode has no effect on it", node)
-	case !on && !was:
+	case !on && !wasInMaintenance:
 		env.Say("%s was not in maintenance mode; nothing was changed", node)
 	case on && arm != "":
 		env.Say("maintenance mode enabled on %s, but HA is disarmed: guests are not migrated until you run %s",

@@ -183,7 +183,7 @@ func hasSection(text string) bool {
 
 // fenceTest returns `ha fence test` or its alias `ha fence-test`.
 func fenceTest(env *command.Env, name string) *cobra.Command {
-	switching := false
+	powerOff := false
 	cmd := &cobra.Command{
 		Use: name + " NODE", Short: "Test a node's fence devices and record the result",
 		Long: `Without --switch, the test does not affect the running node. It checks that each device responds,
@@ -194,17 +194,17 @@ no guests. Devices that have not yet passed a power-off test are used first. You
 back on yourself.`,
 		Example: "  sauh ha fence test n2\n  sauh ha fence test n2 --switch", Args: command.Args("NODE"),
 	}
-	cmd.Flags().BoolVar(&switching, "switch", false, "actually power off the node")
+	cmd.Flags().BoolVar(&powerOff, "switch", false, "actually power off the node")
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		list, err := c.FenceTest(ctx, args[0], switching)
+		list, err := c.FenceTest(ctx, args[0], powerOff)
 		if err != nil {
 			return err
 		}
 		if err := out.Print(list, func(w io.Writer) { printMethods(env, w, list) }); err != nil {
 			return err
 		}
-		if switching && !out.Structured() &&
+		if powerOff && !out.Structured() &&
 			slices.ContainsFunc(list, func(f api.HAFenceMethod) bool { return f.PoweredOff && f.TestError == "" }) {
 			env.Say("%s is powered off; power it back on manually", args[0])
 		}
@@ -226,7 +226,7 @@ back on yourself.`,
 	return cmd
 }
 
-// gradeLabel is the word that tables show for a fence device's grade in the API.
+// gradeLabel returns the word that tables show for a fence device's grade, which is its test status in the API.
 func gradeLabel(grade string) string {
 	return cmp.Or(map[string]string{"rehearsed": "tested", "untried": "untested", "worthless": "unusable"}[grade],
 		grade)

@@ -45,13 +45,13 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 	if manager == "" {
 		manager = "none"
 	}
-	tolerates := tolerance(st.Tolerance)
+	tolerates := describeTolerance(st.Tolerance)
 	if !st.Quorate {
 		quorate, tolerates = "no: HA is inactive until more nodes are online", "none: quorum is lost"
-		defer printMinority(w, st)
+		defer printQuorumLoss(w, st)
 	}
 	if st.Disarm != "" {
-		armed = "NO: the cluster is disarmed (" + disarmed(env, st.Disarm, st.Until) + ") and guests are not recovered"
+		armed = "NO: the cluster is disarmed (" + describeDisarm(env, st.Disarm, st.Until) + ") and guests are not recovered"
 	}
 	output.Fields(w, "Manager", manager, "Quorate", quorate, "Armed", armed, "Tolerance", tolerates)
 	for _, p := range st.Problems {
@@ -88,7 +88,8 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 	output.Table(w, rows...)
 }
 
-// reasonOf returns the reason for a resource's status, and adds the verdict if the guest would not be recovered.
+// reasonOf returns the reason for a resource's status. If HA would not recover the guest after a node failure, it also
+// says why.
 func reasonOf(r api.HAResource) string {
 	switch p := r.Protection; {
 	case p == nil || !p.Fails() || strings.Contains(r.Reason, p.Reason):
@@ -115,8 +116,8 @@ func reasonWithoutQuorum(st api.HAStatus, r api.HAResource) string {
 	return r.Reason
 }
 
-// printMinority explains the loss of quorum and what to do about it.
-func printMinority(w io.Writer, st api.HAStatus) {
+// printQuorumLoss explains the loss of quorum and what to do about it.
+func printQuorumLoss(w io.Writer, st api.HAStatus) {
 	voters := st.Voters
 	offline := slices.DeleteFunc(slices.Sorted(maps.Keys(voters)), func(name string) bool { return voters[name] })
 	all, needed := len(voters), len(voters)/2+1
@@ -172,15 +173,15 @@ func PrintAlarms(env *command.Env, w io.Writer, alarms []api.HAAlarm) {
 	fmt.Fprintln(w)
 }
 
-func disarmed(env *command.Env, mode string, until int64) string {
+func describeDisarm(env *command.Env, mode string, until int64) string {
 	if until == 0 {
 		return mode
 	}
 	return mode + " until " + env.FormatTime(until)
 }
 
-// tolerance describes how many node failures the cluster can tolerate.
-func tolerance(t *api.HATolerance) string {
+// describeTolerance describes how many node failures the cluster can tolerate.
+func describeTolerance(t *api.HATolerance) string {
 	if t == nil {
 		return ""
 	}
@@ -202,6 +203,7 @@ func tolerance(t *api.HATolerance) string {
 	return s
 }
 
+// printHANodes prints the table of nodes. A node's epoch rises each time it is fenced.
 func printHANodes(env *command.Env, w io.Writer, st api.HAStatus) {
 	measured := slices.ContainsFunc(st.Nodes, func(n api.HANodeStatus) bool { return n.Load != nil })
 	rows := [][]string{{"NODE", "STATE", "EPOCH", "LAST SEEN", "LOCATION", "FENCING"}}
@@ -262,7 +264,7 @@ func haNodeState(env *command.Env, n api.HANodeStatus) string {
 		parts = append(parts, "shutting down ("+n.Mode+")")
 	}
 	if n.Disarm != "" {
-		parts = append(parts, "DISARMED ("+disarmed(env, n.Disarm, n.Until)+")")
+		parts = append(parts, "DISARMED ("+describeDisarm(env, n.Disarm, n.Until)+")")
 	}
 	if n.Quarantine != "" {
 		parts = append(parts, "quarantine")
@@ -335,7 +337,7 @@ func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 	}
 	output.Fields(w, "Guest", e.SID, "Requested", e.State, "Status", status, "Node", e.Node, "Since",
 		env.FormatTime(e.Since), "Reason", e.Reason,
-		"Start blocked", e.Hold, "Protected", protection(e.Protection), "Pending command", e.Command, "Failed starts",
+		"Start blocked", e.Hold, "Protected", formatVerdict(e.Protection), "Pending command", e.Command, "Failed starts",
 		output.Number(e.Failures),
 		"Failed nodes", strings.Join(e.Tried, ", "), "Failed migrations", output.Number(e.MoveFailures), "Returns to",
 		e.Away)
@@ -347,7 +349,7 @@ func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 		fmt.Fprintln(w, "Rule "+r)
 	}
 	if e.Protection != nil {
-		printLeft(w, *e.Protection)
+		printLeftBehind(w, *e.Protection)
 	}
 	rows := [][]string{{"NODE", "VERDICT", "REASON"}}
 	for _, v := range e.Nodes {

@@ -19,8 +19,8 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// errBench means that a result missed its target.
-var errBench = errors.New("some targets were missed; see the table for details")
+// errTargetMissed means that a benchmark result missed its target.
+var errTargetMissed = errors.New("some targets were missed; see the table for details")
 
 func benchCommand(env *command.Env) *cobra.Command {
 	return command.Group("bench", "Run benchmarks on this host",
@@ -64,7 +64,7 @@ interval lies above 1.1. If the interval includes 1.1, the verdict is inconclusi
 			printRatioVerdict(env.Stderr, r.Rows, insecure)
 		}
 		if !r.Passed() {
-			return errBench
+			return errTargetMissed
 		}
 		return nil
 	}
@@ -143,8 +143,8 @@ func printFailures(w io.Writer, all []journal.Failure) {
 	}
 }
 
-// errStorages means that the comparison is incomplete.
-var errStorages = errors.New("the benchmark did not complete on every storage; see the report for details")
+// errStorageBenchIncomplete means that the storage benchmark failed on at least one storage.
+var errStorageBenchIncomplete = errors.New("the benchmark did not complete on every storage; see the report for details")
 
 func benchStorage(env *command.Env) *cobra.Command {
 	o := study.Options{Version: env.Version, Name: "bench"}
@@ -174,7 +174,7 @@ func benchStorage(env *command.Env) *cobra.Command {
 			return err
 		}
 		if len(r.Failures) > 0 {
-			return errStorages
+			return errStorageBenchIncomplete
 		}
 		return nil
 	}
@@ -243,7 +243,7 @@ func benchContainers(env *command.Env) *cobra.Command {
 			return err
 		}
 		if !r.Passed() {
-			return errBench
+			return errTargetMissed
 		}
 		return nil
 	}

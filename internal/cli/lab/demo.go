@@ -13,7 +13,8 @@ import (
 	"sauh.dev/sauh/internal/study/preset"
 )
 
-// demoCommand is `sauh lab demo`: a preset of the study. version goes into the report.
+// demoCommand is `sauh lab demo`, which runs a fixed set of experiments in a lab (a test cluster on one host). version
+// goes into the report.
 func demoCommand(version model.Version) *cobra.Command {
 	o := study.Options{Version: version}
 	cmd := &cobra.Command{

@@ -13,7 +13,8 @@ import (
 	"sauh.dev/sauh/internal/lab/image"
 )
 
-// imageCommand is `sauh lab image`: it builds the probe guest's disk image.
+// imageCommand is `sauh lab image`. It builds the disk image of the probe guest, the minimal test VM that measurements
+// run against.
 func imageCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "image", Short: "Manage the disk image of the lab's probe guest"}
 	cmd.AddCommand(imageBuildCommand())

@@ -1,5 +1,6 @@
-// Package lab implements the commands for testing and measuring: `sauh lab`, `sauh sim`, `sauh study` and
-// `sauh bench`. It is the only command package that imports the lab and the simulator. Start reading at [Commands].
+// Package lab implements the commands for testing and measuring: `sauh lab` (a test cluster on one host), `sauh sim`
+// (the fault simulator), `sauh study` (experiments with a report) and `sauh bench`. It is the only command package that
+// imports the lab and the simulator. Start reading at [Commands].
 package lab
 
 import (
@@ -20,8 +21,8 @@ import (
 	"sauh.dev/sauh/internal/lab/system"
 )
 
-// Commands returns the top-level commands for the lab, the simulator, the study and the benchmarks.
-// If enter is nil, they use the programs of the process's own system.
+// Commands returns the top-level commands for the lab, the simulator, the study and the benchmarks. If enter is nil,
+// they use the host's programs instead of those of the lab's Debian system.
 func Commands(env *command.Env, enter EnterSystem) []*cobra.Command {
 	if enter == nil {
 		enter = func(...string) error { return system.ErrUnavailable }
@@ -205,7 +206,7 @@ func labExec(name *string) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			// A node does not know the host's users, and `sauh launch` looks for their SSH keys.
+			// A lab node does not know the host's users, but `sauh launch` on it looks for their SSH keys.
 			if err := os.Setenv("SUDO_HOME", command.SudoHome(os.Getenv)); err != nil {
 				return err
 			}

@@ -17,8 +17,9 @@ import (
 	"sauh.dev/sauh/internal/lab/probe"
 )
 
-// probeCommand is `sauh lab probe`, with one subcommand for each measurement of a probe guest. A probe writes JSON
-// lines until it gets SIGTERM or SIGINT, and then a summary.
+// probeCommand is `sauh lab probe`. Each subcommand is a probe: a client that measures the probe guest (the minimal
+// test VM) over the network. A probe writes JSON lines until it gets SIGTERM or SIGINT, and then a summary. The ledger
+// is a chain of records that the guest appends to its disk, so that `verify` can detect lost writes.
 func probeCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "probe", Short: "Run measurements against a probe guest"}
 	cmd.AddCommand(probeEcho(), probeStream(), probeVideo(), probeDownload(), probeLedger(), probeVerify(),

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/lab/quickstart"
 )
 
-// labQuickstart is what `make up` runs.
+// labQuickstart returns the command that `make up` runs. It starts a ready-to-use lab (a test cluster on one host).
 func labQuickstart(name *string) *cobra.Command {
 	var o quickstart.Options
 	var internet bool

@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/lab/portrelay"
 )
 
-// labServe has the services that quickstart leaves running on the host.
+// labServe returns the hidden commands for the services that `sauh lab quickstart` leaves running on the host: the port
+// relay and the image server.
 func labServe(name *string) *cobra.Command {
 	logger := log.New(os.Stderr, "", log.LstdFlags)
 	service := func(use string, run func(context.Context, *lab.Lab) error) *cobra.Command {

@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/sim"
 )
 
-// simCommand is `sauh sim`. It needs no agent.
+// simCommand is `sauh sim`, which runs the cluster's state machines under injected faults. It needs no running cluster.
 func simCommand(env *command.Env) *cobra.Command {
 	o := simOptions{env: env}
 	cmd := &cobra.Command{
@@ -34,7 +34,7 @@ func simCommand(env *command.Env) *cobra.Command {
 	f.IntVar(&o.seconds, "seconds", 0, "run simulations for this many seconds (overrides --seeds)")
 	f.Int64Var(&o.seed, "seed", -1, "run only this seed (0 or greater)")
 	f.BoolVar(&o.trace, "trace", false, "with --seed: print every event")
-	f.StringVar(&o.keep, "faults", "", "with --seed: inject only these faults, such as 0,3, or none")
+	f.StringVar(&o.faultList, "faults", "", "with --seed: inject only these faults, such as 0,3, or none")
 	f.BoolVar(&o.shrink, "shrink", true, "shrink the first failing run to a minimal set of faults")
 	f.StringVar(&o.mutation, "mutation", "", "inject this bug; see 'sauh sim mutations'")
 	f.IntVar(&o.workers, "workers", 2, "number of parallel runs")
@@ -54,14 +54,14 @@ func simCommand(env *command.Env) *cobra.Command {
 }
 
 type simOptions struct {
-	env            *command.Env
-	out            *command.Printer
-	seeds, seconds int
-	first          uint64
-	seed           int64
-	trace, shrink  bool
-	keep, mutation string
-	workers        int
+	env                 *command.Env
+	out                 *command.Printer
+	seeds, seconds      int
+	first               uint64
+	seed                int64
+	trace, shrink       bool
+	faultList, mutation string
+	workers             int
 }
 
 // check rejects invalid flags, and combinations in which a flag would be ignored.
@@ -104,11 +104,11 @@ func (o *simOptions) check(cmd *cobra.Command) error {
 
 // faults returns the plan's faults that --faults selects: numbers separated by commas, or none.
 func (o *simOptions) faults(cmd *cobra.Command, plan sim.Plan) ([]sim.Fault, error) {
-	if o.keep == "none" {
+	if o.faultList == "none" {
 		return nil, nil
 	}
 	var out []sim.Fault
-	for s := range strings.SplitSeq(o.keep, ",") {
+	for s := range strings.SplitSeq(o.faultList, ",") {
 		i, err := strconv.Atoi(s)
 		if err != nil || i < 0 || i >= len(plan.Faults) {
 			return nil, command.UsageError(cmd,
@@ -153,7 +153,8 @@ func (o *simOptions) printShrunk(opts sim.Options, r sim.Result) {
 	if o.mutation != "" {
 		mutation = " --mutation " + o.mutation
 	}
-	if strings.HasPrefix(string(r.Violation.Rule), sim.SyncPrefix) { // that model has no plan to shrink
+	// the model of synchronous replication has no fault plan to shrink
+	if strings.HasPrefix(string(r.Violation.Rule), sim.SyncPrefix) {
 		o.env.Say("replay: sauh sim --seed %d --trace%s", r.Seed, mutation)
 		return
 	}

@@ -36,7 +36,7 @@ func studyCommand(env *command.Env) *cobra.Command {
 		studyRun(env), studyReport(env), launch)
 }
 
-// findGuestBinary sets the default of --guest-binary.
+// findGuestBinary sets the default of --guest-binary, the init program of the probe guest (the minimal test VM).
 func findGuestBinary(o *study.Options) (err error) {
 	if o.GuestBinary == "" {
 		o.GuestBinary, err = guestProgram()
@@ -82,7 +82,7 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 		if list {
 			return listExperiments(out, o)
 		}
-		if _, _, err := study.List(o); err != nil { // before the search for the guest binary
+		if _, _, err := study.List(o); err != nil { // report invalid options before a missing guest binary
 			return err
 		}
 		if err := findGuestBinary(&o); err != nil {
@@ -99,7 +99,7 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 		if err != nil {
 			return err
 		}
-		// An interrupted run has its report, too.
+		// Write the report even if the run was interrupted.
 		err = renderStudy(context.WithoutCancel(cmd.Context()), env, out, o.Out, outcome.Study)
 		switch failed := outcome.Study.WithStatus(result.Failed); {
 		case outcome.Err != nil:

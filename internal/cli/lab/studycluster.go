@@ -18,7 +18,8 @@ import (
 	"sauh.dev/sauh/internal/study/testbed"
 )
 
-// clusterFlags are the flags of `sauh study run` for the user's own cluster.
+// clusterFlags are the flags with which `sauh study run` experiments on the user's own cluster instead of a test
+// cluster.
 type clusterFlags struct {
 	enabled, yes     bool
 	address, gateway string
@@ -120,7 +121,7 @@ func (c *clusterFlags) connect(
 	return func() { o.Cluster.Close(); config.Login.Close() }, nil
 }
 
-// operator asks the user on standard error.
+// operator relays the experiment runner's notices and questions to the user on standard error.
 type operator struct {
 	env *command.Env
 	yes bool

@@ -14,10 +14,12 @@ import (
 	"sauh.dev/sauh/internal/lab/system"
 )
 
-// EnterSystem is [system.Enter], which replaces the process.
+// EnterSystem has the type of [system.Enter], which re-executes the process in the lab's system: the Debian root file
+// system that has the programs for the lab (the test cluster on one host). paths are the host paths that must be
+// visible there.
 type EnterSystem func(paths ...string) error
 
-// runInSystem makes the commands that start a lab or need its tools run in the lab's system, if there is one.
+// runInSystem makes the commands that start a lab or need its tools enter the lab's system first, if it has been built.
 func runInSystem(enter EnterSystem, commands []*cobra.Command) {
 	for _, cmd := range commands {
 		runInSystem(enter, cmd.Commands())

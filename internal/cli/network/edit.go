@@ -82,8 +82,8 @@ func takeEmpty(params url.Values) []string {
 	return names
 }
 
-// inFlagTerms replaces the names of rejected parameters with those of their flags.
-func inFlagTerms(err error) error {
+// withFlagNames replaces the names of rejected parameters in an API error with those of their flags.
+func withFlagNames(err error) error {
 	var refused *client.Error
 	if !errors.As(err, &refused) || len(refused.Errors) == 0 {
 		return err
@@ -106,10 +106,10 @@ func inFlagTerms(err error) error {
 	return errors.New(strings.Join(texts, "; "))
 }
 
-// staged reports the result of an edit.
-func staged(env *command.Env, err error, what, node string) error {
+// reportStaged returns the error of an edit, or prints that the edit was staged.
+func reportStaged(env *command.Env, err error, what, node string) error {
 	if err != nil {
-		return inFlagTerms(err)
+		return withFlagNames(err)
 	}
 	env.Say("staged %s; activate it with %s", what, commandLine("apply", node))
 	return nil
@@ -133,7 +133,7 @@ func create(env *command.Env) *cobra.Command {
 		takeEmpty(params)
 		params.Set("iface", args[0])
 		params.Set("type", *kind)
-		return staged(env, c.CreateInterface(ctx, *node, params), "the creation of "+args[0], *node)
+		return reportStaged(env, c.CreateInterface(ctx, *node, params), "the creation of "+args[0], *node)
 	})
 	return cmd
 }
@@ -162,7 +162,7 @@ func set(env *command.Env) *cobra.Command {
 		}
 		old, err := c.Interface(ctx, *node, args[0])
 		if err != nil {
-			return inFlagTerms(err)
+			return withFlagNames(err)
 		}
 		// An address has no effect on an interface that is not started.
 		if (params.Has("cidr") || params.Has("cidr6")) && !params.Has("autostart") &&
@@ -170,7 +170,7 @@ func set(env *command.Env) *cobra.Command {
 			params.Set("autostart", "1")
 		}
 		params.Set("type", field(old, "type"))
-		return staged(env, c.UpdateInterface(ctx, *node, args[0], params), "the change to "+args[0], *node)
+		return reportStaged(env, c.UpdateInterface(ctx, *node, args[0], params), "the change to "+args[0], *node)
 	})
 	return cmd
 }
@@ -182,7 +182,7 @@ func remove(env *command.Env) *cobra.Command {
 	}
 	node := nodeFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		return staged(env, c.RemoveInterface(ctx, *node, args[0]), "the removal of "+args[0], *node)
+		return reportStaged(env, c.RemoveInterface(ctx, *node, args[0]), "the removal of "+args[0], *node)
 	})
 	return cmd
 }

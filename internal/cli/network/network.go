@@ -84,7 +84,7 @@ func list(env *command.Env) *cobra.Command {
 				})
 			}
 			output.Table(w, rows...)
-			// The status needs Sys.Audit, which the list does not.
+			// Reading the status needs Sys.Audit. The list does not, so an error is ignored.
 			if st, err := c.NetworkStatus(ctx, *node); err == nil && st.ReadOnly != "" {
 				env.Warn("NOTE: " + st.ReadOnly)
 			} else if st.Changes != "" {
@@ -104,7 +104,7 @@ func show(env *command.Env) *cobra.Command {
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		i, err := c.Interface(ctx, *node, args[0])
 		if err != nil {
-			return inFlagTerms(err)
+			return withFlagNames(err)
 		}
 		return out.Print(i, func(w io.Writer) {
 			pairs := []string{"name", field(i, "iface"), "type", field(i, "type"), "active", yesNo(i, "active")}
@@ -172,7 +172,7 @@ func apply(env *command.Env) *cobra.Command {
 		st, statusErr := c.NetworkStatus(ctx, *node)
 		upid, err := c.ApplyNetwork(ctx, *node, *wait)
 		if err != nil {
-			return inFlagTerms(err)
+			return withFlagNames(err)
 		}
 		switch err := c.WaitNetworkTask(ctx, upid, env.Warn); {
 		case errors.As(err, new(*client.TaskError)):

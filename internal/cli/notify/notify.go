@@ -181,7 +181,7 @@ func configCommand(env *command.Env, noun string) *cobra.Command {
 		pairs := []string{"type", typ}
 		for _, k := range notify.Keys(typ) {
 			for _, v := range e.Values(k.Name) {
-				pairs = append(pairs, k.Name, decoded(k.Name, v))
+				pairs = append(pairs, k.Name, flagValue(k.Name, v))
 			}
 		}
 		return out.Print(e, func(w io.Writer) { output.Fields(w, append(pairs, "digest", text(e, "digest"))...) })
@@ -189,8 +189,8 @@ func configCommand(env *command.Env, noun string) *cobra.Command {
 	return cmd
 }
 
-// decoded returns a value in the form that its flag takes.
-func decoded(key, value string) string {
+// flagValue converts a value from the API to the form that its flag takes.
+func flagValue(key, value string) string {
 	if body, err := base64.StdEncoding.DecodeString(value); key == "body" && err == nil {
 		return string(body)
 	}

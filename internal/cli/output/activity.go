@@ -30,7 +30,7 @@ func NewActivity(w io.Writer, what string) *Activity {
 // Log shows a line of the task log, which begins with a date and a time.
 func (a *Activity) Log(line string) {
 	words := strings.SplitN(line, " ", 3)
-	// the line has a timestamp
+	// show only lines with a timestamp
 	if len(words) == 3 && words[0] != "TASK" && !strings.HasSuffix(words[0], ":") && !a.copying {
 		a.show(a.what + ": " + words[2])
 	}

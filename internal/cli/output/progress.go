@@ -16,7 +16,7 @@ const shortestBar, longestBar = 8, 20
 // "copying [########------------]  40 %  1.6 GiB of 4.0 GiB, 96.0 MiB/s, 26s left".
 func ProgressBar(p model.Progress, width int) string {
 	done := p.TransferredBytes
-	if p.Round > 0 { // pages are sent more than once
+	if p.Round > 0 { // a migration sends some pages more than once
 		done = max(0, p.TotalBytes-p.RemainingBytes)
 	}
 	if p.TotalBytes <= 0 {

@@ -77,10 +77,10 @@ func Enumerate(list []string) string {
 	return strings.Join(list[:last], ", ") + " and " + list[last]
 }
 
-// OrDefault returns value or, if it is empty, otherwise marked as the default.
-func OrDefault(value, otherwise string) string {
+// OrDefault returns value or, if it is empty, defaultValue marked as the default.
+func OrDefault(value, defaultValue string) string {
 	if value == "" {
-		return otherwise + " (default)"
+		return defaultValue + " (default)"
 	}
 	return value
 }

@@ -21,7 +21,7 @@ func haManagerCommand(env *command.Env) *cobra.Command {
 	return pveProgram(env, "ha-manager", "Manage high availability (Proxmox VE-compatible)", "status", []pveCommand{
 		{
 			name: "status", call: "GET /cluster/ha/status/current", short: "Show quorum, manager, nodes and services",
-			example: "--verbose", own: []string{"verbose"}, show: showHAStatus,
+			example: "--verbose", localOptions: []string{"verbose"}, show: showHAStatus,
 		},
 		{
 			name: "config", call: "GET /cluster/ha/resources", short: "List HA resources and their settings",
@@ -37,11 +37,11 @@ func haManagerCommand(env *command.Env) *cobra.Command {
 		},
 		{name: "remove", args: "SID", call: "DELETE " + resource, short: "Remove an HA resource", example: "vm:100"},
 		{
-			name: "crm-command migrate", old: "migrate", args: "SID NODE", do: haManagerMove("migrate"),
+			name: "crm-command migrate", aliases: "migrate", args: "SID NODE", do: haManagerMove("migrate"),
 			short: "Request live migration of a resource to another node", example: "vm:100 n2",
 		},
 		{
-			name: "crm-command relocate", old: "relocate", args: "SID NODE", do: haManagerMove("relocate"),
+			name: "crm-command relocate", aliases: "relocate", args: "SID NODE", do: haManagerMove("relocate"),
 			short: "Request relocation of a resource (stop, then start on another node)", example: "vm:100 n2",
 		},
 		{
@@ -84,14 +84,14 @@ func haManagerCommand(env *command.Env) *cobra.Command {
 			show: showGroups,
 		},
 		{
-			name: "groupadd", refuse: groupsAreRules + "create a node-affinity rule with 'sauh ha-manager rules add " +
+			name: "groupadd", unsupported: groupsAreRules + "create a node-affinity rule with 'sauh ha-manager rules add " +
 				"node-affinity RULE --resources vm:100 --nodes n1:2,n2', and use --strict 1 instead of --restricted",
 		},
 		{
-			name:   "groupset",
-			refuse: groupsAreRules + "update the rule with 'sauh ha-manager rules set node-affinity RULE'",
+			name:        "groupset",
+			unsupported: groupsAreRules + "update the rule with 'sauh ha-manager rules set node-affinity RULE'",
 		},
-		{name: "groupremove", refuse: groupsAreRules + "delete the rule with 'sauh ha-manager rules remove RULE'"},
+		{name: "groupremove", unsupported: groupsAreRules + "delete the rule with 'sauh ha-manager rules remove RULE'"},
 	})
 }
 
@@ -110,7 +110,7 @@ func showHAStatus(r *pveRun, data json.RawMessage) error {
 			r.env.Say("%s %s", text(row["type"]), text(row["status"]))
 		}
 	}
-	if pveBool(r.own.Get("verbose")) != "1" {
+	if pveBool(r.localOptions.Get("verbose")) != "1" {
 		return nil
 	}
 	if data, err = r.call("GET /cluster/ha/status/manager_status"); err != nil {
@@ -120,8 +120,9 @@ func showHAStatus(r *pveRun, data json.RawMessage) error {
 	return showJSON(r, data)
 }
 
-// showSections prints a list in the format of its configuration file. id is the key that holds a section's name.
-func showSections(id, before string) func(*pveRun, json.RawMessage) error {
+// showSections prints a list in the format of its configuration file. id is the key that holds a section's name, and
+// prefix is printed before that name.
+func showSections(id, prefix string) func(*pveRun, json.RawMessage) error {
 	return func(r *pveRun, data json.RawMessage) error {
 		rows, err := pveRows(data)
 		slices.SortFunc(rows, func(a, b map[string]any) int { return strings.Compare(text(a[id]), text(b[id])) })
@@ -135,7 +136,7 @@ func showSections(id, before string) func(*pveRun, json.RawMessage) error {
 					values[key] = text(v)
 				}
 			}
-			output.Section(r.env.Stdout, before+text(row[id]), values)
+			output.Section(r.env.Stdout, prefix+text(row[id]), values)
 		}
 		return err
 	}
@@ -176,7 +177,7 @@ func showRules(r *pveRun) error {
 
 func haManagerMove(kind string) func(*pveRun) error {
 	return func(r *pveRun) error {
-		if err := r.allowed("sid", "node"); err != nil {
+		if err := r.checkOptions("sid", "node"); err != nil {
 			return err
 		}
 		return ha.MoveResource(r.ctx, r.c, &command.Printer{Env: r.env, Format: "table"}, r.params.Get("sid"), kind,
@@ -186,7 +187,7 @@ func haManagerMove(kind string) func(*pveRun) error {
 
 func haManagerMaintenance(on bool) func(*pveRun) error {
 	return func(r *pveRun) error {
-		if err := r.allowed("node"); err != nil {
+		if err := r.checkOptions("node"); err != nil {
 			return err
 		}
 		return ha.SetMaintenance(r.ctx, r.env, r.c, r.params.Get("node"), on)

@@ -17,7 +17,7 @@ import (
 func importCommands() []pveCommand {
 	return []pveCommand{
 		{
-			name: "disk import", old: "importdisk", args: "VMID SOURCE STORAGE",
+			name: "disk import", aliases: "importdisk", args: "VMID SOURCE STORAGE",
 			options: "vmid source storage format target-disk",
 			do:      importDisk, short: "Import a disk image into a guest", example: "100 debian-12.qcow2 nas",
 		},
@@ -29,10 +29,10 @@ func importCommands() []pveCommand {
 	}
 }
 
-// importDisk leaves the new disk unused, as Proxmox VE does, unless --target-disk says where it goes. The API creates
-// only attached disks, so it is attached to a spare slot and detached again.
+// importDisk leaves the new disk as an unused disk, as Proxmox VE does, unless --target-disk says where it goes. The
+// API creates only attached disks, so importDisk attaches it to a spare slot and then detaches it.
 func importDisk(r *pveRun) error {
-	if err := r.allowed("vmid", "source", "storage", "format", "target-disk"); err != nil {
+	if err := r.checkOptions("vmid", "source", "storage", "format", "target-disk"); err != nil {
 		return err
 	}
 	g, err := r.guest()
@@ -71,7 +71,8 @@ func importDisk(r *pveRun) error {
 	}
 	if spare != "" {
 		detach := pending.Edit{Delete: []string{disk}}
-		if g.Status != "stopped" && before.Values["protection"] == "1" { // which forbids a deletion
+		// the option protection forbids deleting a disk
+		if g.Status != "stopped" && before.Values["protection"] == "1" {
 			detach = pending.Edit{Revert: []string{disk}}
 		}
 		if err := r.c.EditGuest(r.ctx, g.Node, g.VMID, api.GuestEdit{Edit: detach}); err != nil {
@@ -108,7 +109,7 @@ func (r *pveRun) spareSlot(g model.Guest, next api.GuestConfig) (string, error) 
 		g.VMID)
 }
 
-// slotError hides the spare slot, which the user did not name.
+// slotError removes the name of the spare slot from an error message, because the user did not name that slot.
 type slotError struct {
 	error
 	slot string

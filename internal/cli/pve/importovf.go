@@ -2,7 +2,7 @@ package pve
 
 // importOVF runs 'sauh vm import'. As in Proxmox VE, the guest gets no NICs.
 func importOVF(r *pveRun) error {
-	if err := r.allowed("vmid", "manifest", "storage", "format", "dryrun"); err != nil {
+	if err := r.checkOptions("vmid", "manifest", "storage", "format", "dryrun"); err != nil {
 		return err
 	}
 	args := []string{

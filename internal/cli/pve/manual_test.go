@@ -122,7 +122,8 @@ pveum user delete bob@pve
 pveum user list --output-format json => \A\[\{[^}]*"root@pam"\}\]`)
 }
 
-// replications lets a struct embed the interface, which has a method of its own name.
+// replications lets a struct embed api.Replications, whose name would otherwise hide the interface's method
+// Replications.
 type replications = api.Replications
 
 // finishingJobs runs a replication job as a task that succeeds at once.

@@ -36,8 +36,8 @@ type option struct {
 	short string // a native flag's single letter
 }
 
-// optionSet holds the options of a command. It includes those that Proxmox VE has and Sauh refuses, so that a prefix
-// means the same in both, and keeps its meaning when Sauh gains an option.
+// optionSet holds the options of a command. It includes those that Proxmox VE has and Sauh refuses, so that an
+// abbreviation means the same in both, and keeps its meaning when Sauh gains an option.
 type optionSet []option
 
 // optionsOf returns the options of a command, whose API method may be nil.
@@ -53,13 +53,13 @@ func (p pveCommand) optionsOf(m *schema.Method) optionSet {
 	pvesh := p.args == pveshPath
 	if m != nil {
 		for _, param := range m.Params {
-			// The node, and for pvesh the whole path, is fixed.
+			// The node, and for pvesh every parameter in the path, is not an option.
 			if !strings.Contains(m.Name, "{"+param.Name+"}") || !pvesh && param.Name != "node" {
 				set = set.with(option{name: param.Name, kind: kindOf(param, pvesh)})
 			}
 		}
 	}
-	for _, name := range p.own {
+	for _, name := range p.localOptions {
 		set = set.with(option{name: name, kind: guessKind(name)})
 	}
 	if p.columns != nil || pvesh {
@@ -162,9 +162,9 @@ type switchValue struct {
 	position   int // among the positional arguments
 }
 
-// needing returns the line with at least n positional arguments, if it can take the missing ones back from switches.
-// In "osd destroy --cleanup 1", the 1 is the OSD.
-func (line commandLine) needing(n int) commandLine {
+// withMinArgs returns the line with at least n positional arguments where possible, by reinterpreting the values of
+// boolean options as arguments. In "osd destroy --cleanup 1", the 1 is the OSD.
+func (line commandLine) withMinArgs(n int) commandLine {
 	for _, s := range slices.Backward(line.switches) {
 		if len(line.words)+len(line.rest) < n {
 			line.words = slices.Insert(line.words, s.position, s.word)
@@ -174,15 +174,15 @@ func (line commandLine) needing(n int) commandLine {
 	return line
 }
 
-// noValue is the error for an option that ends the command line and needs a value.
-type noValue struct {
+// missingValueError is the error for an option that ends the command line and needs a value.
+type missingValueError struct {
 	name  string
 	known bool
 }
 
-func (e noValue) Error() string { return "--" + e.name + " needs a value" }
+func (e missingValueError) Error() string { return "--" + e.name + " needs a value" }
 
-// splitOption splits --name, --name=value and their forms with one dash. A word such as -1G is no option.
+// splitOption splits --name, --name=value and their forms with one dash. A word such as -1G is not an option.
 func splitOption(arg string) (name, value string, given, ok bool) {
 	name, value, given = strings.Cut(strings.TrimPrefix(strings.TrimPrefix(arg, "-"), "-"), "=")
 	return name, value, given, strings.HasPrefix(arg, "-") && name != "" && (name[0] < '0' || name[0] > '9')
@@ -213,7 +213,7 @@ func (set optionSet) parse(args []string, renamed map[string]string) (commandLin
 		}
 		if !given && set.takesNext(o, args) {
 			if len(args) == 0 {
-				return line, noValue{o.name, known}
+				return line, missingValueError{o.name, known}
 			}
 			value, args, given = args[0], args[1:], true
 			if o.kind == kindSwitch {

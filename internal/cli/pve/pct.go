@@ -26,7 +26,7 @@ func pctCommand(env *command.Env) *cobra.Command {
 		{name: "list", call: "GET /nodes/{node}/lxc", short: "List containers on this node", show: showPCTList},
 		{
 			name: "status", args: "VMID", call: "GET " + ct + "/status/current", short: "Show a container's status",
-			example: "200", own: []string{"verbose"}, show: showQMStatus,
+			example: "200", localOptions: []string{"verbose"}, show: showQMStatus,
 		},
 		{
 			name: "config", args: "VMID", call: "GET " + ct + "/config", short: "Show a container's configuration",
@@ -91,7 +91,7 @@ func pctCommand(env *command.Env) *cobra.Command {
 			short: "Grow a volume", example: "200 rootfs +4G",
 		},
 		{
-			name: "move-volume", old: "move_volume", args: "VMID VOLUME [STORAGE] [TARGET-VMID] [TARGET-VOLUME]",
+			name: "move-volume", aliases: "move_volume", args: "VMID VOLUME [STORAGE] [TARGET-VMID] [TARGET-VOLUME]",
 			call: "POST " + ct + "/move_volume", short: "Move a volume to another storage or container",
 			example: "200 rootfs nas",
 		},
@@ -100,7 +100,7 @@ func pctCommand(env *command.Env) *cobra.Command {
 			short: "Rescan volumes and update their sizes for one or all containers on this node",
 		},
 		{
-			name: "console", as: "ct console", args: "VMID",
+			name: "console", aliasOf: "ct console", args: "VMID",
 			short: "Attach to a container's console (Ctrl-] to detach)", example: "200",
 		},
 		{
@@ -112,30 +112,30 @@ func pctCommand(env *command.Env) *cobra.Command {
 			short: "Run a command in a container", example: "200 -- df -h /",
 		},
 		{
-			name: "push", as: "ct push", args: "VMID FILE DESTINATION",
+			name: "push", aliasOf: "ct push", args: "VMID FILE DESTINATION",
 			short: "Copy a file into a container", example: "200 motd /etc/motd",
 		},
 		{
-			name: "pull", as: "ct pull", args: "VMID PATH DESTINATION",
+			name: "pull", aliasOf: "ct pull", args: "VMID PATH DESTINATION",
 			short: "Copy a file out of a container", example: "200 /etc/motd motd",
 		},
 		{
 			name: "df", args: "VMID", do: pctDF, short: "Show the size and use of a container's file systems",
 			example: "200",
 		},
-		{name: "fstrim", as: "ct fstrim", args: "VMID", short: "Trim a container's volumes", example: "200"},
+		{name: "fstrim", aliasOf: "ct fstrim", args: "VMID", short: "Trim a container's volumes", example: "200"},
 		{
-			name: "mount", as: "ct mount", args: "VMID", short: "Mount a container's file systems on its node",
+			name: "mount", aliasOf: "ct mount", args: "VMID", short: "Mount a container's file systems on its node",
 			example: "200",
 		},
-		{name: "unmount", as: "ct unmount", args: "VMID", short: "Unmount a container's file systems", example: "200"},
+		{name: "unmount", aliasOf: "ct unmount", args: "VMID", short: "Unmount a container's file systems", example: "200"},
 		{
-			name: "fsck", as: "ct fsck", args: "VMID", short: "Check a stopped container's file system",
+			name: "fsck", aliasOf: "ct fsck", args: "VMID", short: "Check a stopped container's file system",
 			example: "200 --force",
 		},
 		{name: "cpusets", do: pctCPUSets, short: "Show the CPUs of the running containers on this node"},
 		{name: "start", args: "VMID", call: pctStartCall, do: pctStart, short: "Start a container", example: "200"},
-		{name: "remote-migrate", refuse: "Sauh cannot migrate a container to another cluster"},
+		{name: "remote-migrate", unsupported: "Sauh cannot migrate a container to another cluster"},
 	}
 	for verb, short := range map[string]string{
 		"stop": "Stop a container immediately", "shutdown": "Shut down a container cleanly",
@@ -158,7 +158,8 @@ func (r *pveRun) kind() model.GuestKind {
 
 func pctRestore(r *pveRun) error {
 	r.params.Set("restore", "1")
-	if _, err := os.Stat(r.params.Get("ostemplate")); err == nil { // the agent has another working directory
+	// the agent (the per-node daemon) has another working directory
+	if _, err := os.Stat(r.params.Get("ostemplate")); err == nil {
 		path, err := filepath.Abs(r.params.Get("ostemplate"))
 		if err != nil {
 			return err

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// warnOfPending names the options of a `pct set` that the running container does not have yet.
+// warnOfPending prints a note for each option of a `pct set` that has not been applied to the running container.
 func warnOfPending(r *pveRun, _ json.RawMessage) error {
 	g, err := r.guest()
 	if err != nil || g.Status != "running" {

@@ -11,7 +11,7 @@ import (
 )
 
 func pctDF(r *pveRun) error {
-	if err := r.allowed("vmid"); err != nil {
+	if err := r.checkOptions("vmid"); err != nil {
 		return err
 	}
 	g, err := r.guest()
@@ -49,7 +49,7 @@ func shortSize(n int64) string {
 
 // pctCPUSets prints a row for each running container of this node, with a column for each CPU.
 func pctCPUSets(r *pveRun) error {
-	if err := r.allowed(); err != nil {
+	if err := r.checkOptions(); err != nil {
 		return err
 	}
 	guests, err := r.oneOrAll()

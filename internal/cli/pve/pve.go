@@ -39,8 +39,8 @@ func Commands(env *command.Env) []*cobra.Command {
 // pveCommand describes a Proxmox VE command: an API method whose parameters are options or positional arguments. The
 // command accepts and rejects the same values as the API.
 type pveCommand struct {
-	name string // "disk resize"
-	old  string // a one-word alias
+	name    string // "disk resize"
+	aliases string // one-word aliases, separated by spaces
 	// args are the positional parameters: "VMID DISK [STORAGE]".
 	args string
 	// call is the method: "PUT /nodes/{node}/qemu/{vmid}/resize". Parameters after a ? are always sent.
@@ -48,10 +48,10 @@ type pveCommand struct {
 	short   string
 	example string // its arguments
 	// options are the options that the command has in Proxmox VE apart from the parameters of call, with a question
-	// mark after each boolean: "format target-disk dryrun?". They are accepted as prefixes and in any letter case.
+	// mark after each boolean: "format target-disk dryrun?". They may be abbreviated, and written in any letter case.
 	options string
-	// own lists the options that the command handles itself and does not send.
-	own []string
+	// localOptions lists the options that the command handles itself and does not send to the API.
+	localOptions []string
 	// renamed maps options to their names in the API.
 	renamed map[string]string
 	// columns prints the response as a table, and enables the format options.
@@ -60,22 +60,22 @@ type pveCommand struct {
 	show func(r *pveRun, data json.RawMessage) error
 	// do implements a command that is more than one API call. call then only defines the options.
 	do func(r *pveRun) error
-	// as is the native command that takes the same arguments.
-	as string
-	// refuse explains why the command is unsupported, and what to do instead.
-	refuse string
+	// aliasOf is the native command that takes the same arguments.
+	aliasOf string
+	// unsupported explains why the command is unsupported, and what to do instead.
+	unsupported string
 }
 
 // pveRun is one run of a pveCommand.
 type pveRun struct {
-	ctx    context.Context
-	env    *command.Env
-	c      *client.Client
-	cmd    *cobra.Command
-	params url.Values
-	own    url.Values // options that the API does not see
-	rest   []string   // the arguments for a last name in args that ends in "..."
-	method func() *schema.Method
+	ctx          context.Context
+	env          *command.Env
+	c            *client.Client
+	cmd          *cobra.Command
+	params       url.Values
+	localOptions url.Values // options that the API does not see
+	rest         []string   // the remaining arguments, if the last name in args ends in "..."
+	method       func() *schema.Method
 }
 
 // Programs returns the names of the Proxmox VE tools that sauh can be invoked as.
@@ -112,10 +112,10 @@ func addPVE(env *command.Env, program *cobra.Command, list []pveCommand) {
 			at = subgroup(at, word)
 		}
 		at.AddCommand(newCommand(env, p, program.Name()+" "+p.name, words[len(words)-1]))
-		for old := range strings.FieldsSeq(p.old) {
-			again := newCommand(env, p, program.Name()+" "+old, old)
-			again.Hidden = true
-			program.AddCommand(again)
+		for aliasName := range strings.FieldsSeq(p.aliases) {
+			alias := newCommand(env, p, program.Name()+" "+aliasName, aliasName)
+			alias.Hidden = true
+			program.AddCommand(alias)
 		}
 	}
 }
@@ -139,10 +139,10 @@ func newCommand(env *command.Env, p pveCommand, path, name string) *cobra.Comman
 		DisableFlagParsing: true, // an option may be any parameter
 	}
 	switch {
-	case p.refuse != "":
-		cmd.Short, cmd.Hidden = p.refuse, true
-	case p.as != "":
-		cmd.Long = fmt.Sprintf("%s.\n\nThis is an alias for 'sauh %s' and accepts the same flags.", p.short, p.as)
+	case p.unsupported != "":
+		cmd.Short, cmd.Hidden = p.unsupported, true
+	case p.aliasOf != "":
+		cmd.Long = fmt.Sprintf("%s.\n\nThis is an alias for 'sauh %s' and accepts the same flags.", p.short, p.aliasOf)
 	case p.call != "":
 		method, _, _ := strings.Cut(p.call, "?")
 		cmd.Long = fmt.Sprintf("%s.\n\nPass the parameters of this Proxmox VE API call as --NAME VALUE:\n  %s",
@@ -153,8 +153,8 @@ func newCommand(env *command.Env, p pveCommand, path, name string) *cobra.Comman
 			len(args) > 1 && args[len(args)-1] == "--help" && !slices.ContainsFunc(args[:len(args)-1], isDashed) {
 			return cmd.Help()
 		}
-		if p.refuse != "" {
-			return errors.New(p.refuse)
+		if p.unsupported != "" {
+			return errors.New(p.unsupported)
 		}
 		return runPVE(env, cmd, p, args)
 	}
@@ -164,8 +164,8 @@ func newCommand(env *command.Env, p pveCommand, path, name string) *cobra.Comman
 func isDashed(arg string) bool { return strings.HasPrefix(arg, "-") }
 
 func runPVE(env *command.Env, cmd *cobra.Command, p pveCommand, args []string) error {
-	r := &pveRun{ctx: cmd.Context(), env: env, cmd: cmd, own: url.Values{}, method: p.method(args)}
-	if p.as != "" {
+	r := &pveRun{ctx: cmd.Context(), env: env, cmd: cmd, localOptions: url.Values{}, method: p.method(args)}
+	if p.aliasOf != "" {
 		return r.runNative(p, args)
 	}
 	if err := r.read(p, args); err != nil {
@@ -218,7 +218,8 @@ func (r *pveRun) format() (*pveFormat, error) {
 			r.params.Del(name)
 		}
 	}
-	// Values are always printed as the API returns them. These two programs have none that Proxmox VE would convert.
+	// Values are always printed as the API returns them, so --human-readable 1 is left in the parameters, to be
+	// rejected. The exceptions are pveum and ha-manager, which print no value that Proxmox VE would convert.
 	path := r.cmd.CommandPath()
 	if pveBool(r.params.Get("human-readable")) == "0" || strings.Contains(path, " pveum ") ||
 		strings.Contains(path, " ha-manager ") {
@@ -230,9 +231,9 @@ func (r *pveRun) format() (*pveFormat, error) {
 // parse reads a command line. Its errors refer to the command's help.
 func (r *pveRun) parse(set optionSet, p pveCommand, args []string) (commandLine, error) {
 	line, err := set.parse(args, p.renamed)
-	var last noValue
+	var last missingValueError
 	switch {
-	case errors.As(err, &last) && !last.known && (r.method() != nil || p.options != "" || p.as != ""):
+	case errors.As(err, &last) && !last.known && (r.method() != nil || p.options != "" || p.aliasOf != ""):
 		return line, r.unknown(last.name)
 	case err != nil:
 		return line, command.UsageError(r.cmd, "%s", err)
@@ -264,7 +265,7 @@ func (r *pveRun) readIndirect(prompts []string) error {
 
 // runNative runs the native command that p is an alias for, with its options in their full spelling.
 func (r *pveRun) runNative(p pveCommand, args []string) error {
-	native := strings.Fields(p.as)
+	native := strings.Fields(p.aliasOf)
 	target, _, err := r.cmd.Root().Find(native)
 	if err != nil {
 		return err
@@ -273,7 +274,7 @@ func (r *pveRun) runNative(p pveCommand, args []string) error {
 	if err != nil {
 		return err
 	}
-	line = line.needing(len(strings.Fields(p.args)))
+	line = line.withMinArgs(len(strings.Fields(p.args)))
 	native = append(native, line.words...)
 	for _, name := range slices.Sorted(maps.Keys(line.options)) {
 		flag := target.Flags().Lookup(name)
@@ -295,10 +296,10 @@ func (r *pveRun) read(p pveCommand, args []string) error {
 	}
 	r.params = line.options
 	words := slices.Concat(line.words, line.rest)
-	for _, name := range p.own {
+	for _, name := range p.localOptions {
 		if values, ok := r.params[name]; ok {
 			delete(r.params, name)
-			r.own[name] = values
+			r.localOptions[name] = values
 		}
 	}
 	names := strings.Fields(p.args)
@@ -347,7 +348,7 @@ func (p pveCommand) method(args []string) func() *schema.Method {
 	})
 }
 
-// call calls an API method. Parameters that appear in its path are removed from the others.
+// call calls an API method. Parameters that appear in its path are substituted there, and not sent separately.
 func (r *pveRun) call(pattern string) (json.RawMessage, error) {
 	method, path, _ := strings.Cut(pattern, " ")
 	path, always, _ := strings.Cut(path, "?")

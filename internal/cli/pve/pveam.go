@@ -35,7 +35,7 @@ func pveamCommand(env *command.Env) *cobra.Command {
 }
 
 func updateTemplates(r *pveRun) error {
-	if err := r.allowed(); err != nil {
+	if err := r.checkOptions(); err != nil {
 		return err
 	}
 	upid, err := r.c.UpdateImageSources(r.ctx, client.LocalNode)
@@ -49,7 +49,7 @@ func updateTemplates(r *pveRun) error {
 }
 
 func availableTemplates(r *pveRun) error {
-	if err := r.allowed("section"); err != nil {
+	if err := r.checkOptions("section"); err != nil {
 		return err
 	}
 	section := r.params.Get("section")
@@ -97,7 +97,7 @@ func showDownload(r *pveRun, data json.RawMessage) error {
 }
 
 func listTemplates(r *pveRun) error {
-	if err := r.allowed("storage"); err != nil {
+	if err := r.checkOptions("storage"); err != nil {
 		return err
 	}
 	data, err := r.call("GET /nodes/{node}/storage/{storage}/content?content=" + storage.Template)
@@ -113,7 +113,7 @@ func listTemplates(r *pveRun) error {
 }
 
 func removeTemplate(r *pveRun) error {
-	if err := r.allowed("template_path"); err != nil {
+	if err := r.checkOptions("template_path"); err != nil {
 		return err
 	}
 	volid := r.params.Get("template_path")

@@ -29,23 +29,23 @@ func pvecmCommand(env *command.Env) *cobra.Command {
 		}))
 	addPVE(env, program, []pveCommand{
 		{
-			name: "create", as: "cluster create", args: "NAME",
+			name: "create", aliasOf: "cluster create", args: "NAME",
 			short: "Create a cluster with this node as its first member", example: "demo",
 		},
 		{
-			name: "delnode", as: "cluster remove", args: "NODE",
+			name: "delnode", aliasOf: "cluster remove", args: "NODE",
 			short: "Remove a permanently powered-off node from the cluster", example: "n3",
 		},
 		{
 			name: "updatecerts", options: "force? silent? unmerge-known-hosts?", do: updateCerts, example: "--force",
 			short: "Renew this node's certificate if it expires soon, or with --force in any case",
 		},
-		{name: "addnode", refuse: joinWithKey},
-		{name: "qdevice", refuse: "Sauh has no QDevice; for a third vote, add a witness (see 'sauh witness --help')"},
-		{name: "keygen", refuse: "Sauh does not use Corosync keys; 'sauh cluster key' prints a key for joining nodes"},
-		{name: "add", refuse: joinWithKey},
+		{name: "addnode", unsupported: joinWithKey},
+		{name: "qdevice", unsupported: "Sauh has no QDevice; for a third vote, add a witness (see 'sauh witness --help')"},
+		{name: "keygen", unsupported: "Sauh does not use Corosync keys; 'sauh cluster key' prints a key for joining nodes"},
+		{name: "add", unsupported: joinWithKey},
 		{
-			name: "expected", refuse: "expected votes cannot be overridden to regain quorum: " +
+			name: "expected", unsupported: "expected votes cannot be overridden to regain quorum: " +
 				"bring nodes back online, or if they are lost for good, run 'sauh cluster recover'",
 		},
 	})
@@ -57,7 +57,7 @@ const expiresSoon = 14 * 24 * time.Hour
 
 // updateCerts keeps a valid certificate, because clients may have pinned its fingerprint. --silent hides errors.
 func updateCerts(r *pveRun) error {
-	if err := r.allowed("force", "silent", "unmerge-known-hosts"); err != nil {
+	if err := r.checkOptions("force", "silent", "unmerge-known-hosts"); err != nil {
 		return err
 	}
 	if r.params.Get("unmerge-known-hosts") == "1" {

@@ -159,8 +159,8 @@ func cellText(v any) string {
 	return text(v)
 }
 
-// implemented returns the agent's methods as patterns: {"GET", "nodes", "{node}"}.
-func (r *pveRun) implemented() ([][]string, error) {
+// implementedMethods returns the API methods that the server implements, as patterns: {"GET", "nodes", "{node}"}.
+func (r *pveRun) implementedMethods() ([][]string, error) {
 	data, err := r.c.Request(r.ctx, http.MethodGet, "/sauh/coverage", nil)
 	if err != nil {
 		return nil, err
@@ -176,8 +176,8 @@ func (r *pveRun) implemented() ([][]string, error) {
 	return out, nil
 }
 
-// under reports whether a pattern begins with a path.
-func under(pattern, path []string) bool {
+// hasPathPrefix reports whether a pattern begins with a path. A {variable} matches any segment.
+func hasPathPrefix(pattern, path []string) bool {
 	if len(pattern) < len(path) {
 		return false
 	}
@@ -196,14 +196,14 @@ func pveshList(r *pveRun) error {
 	if err != nil {
 		return err
 	}
-	all, err := r.implemented()
+	all, err := r.implementedMethods()
 	if err != nil {
 		return err
 	}
-	may := map[string]string{}
+	methods := map[string]string{}
 	known := false
 	for _, m := range all {
-		if !under(m[1:], path) {
+		if !hasPathPrefix(m[1:], path) {
 			continue
 		}
 		known = true
@@ -212,15 +212,15 @@ func pveshList(r *pveRun) error {
 		}
 		child := m[1+len(path)]
 		if len(m)-1 > len(path)+1 {
-			may[child] += "D"
+			methods[child] += "D"
 		} else {
-			may[child] += m[0]
+			methods[child] += m[0]
 		}
 	}
 	if !known {
 		return fmt.Errorf("path /%s does not exist; run 'pvesh ls /' to list the top level", strings.Join(path, "/"))
 	}
-	for _, child := range slices.Sorted(maps.Keys(may)) {
+	for _, child := range slices.Sorted(maps.Keys(methods)) {
 		names := []string{child}
 		if name, isVariable := strings.CutPrefix(child, "{"); isVariable {
 			if names, err = r.children(path, strings.TrimSuffix(name, "}")); err != nil {
@@ -228,18 +228,18 @@ func pveshList(r *pveRun) error {
 			}
 		}
 		for _, name := range names {
-			r.env.Say("%s        %s", abilities(may[child]), name)
+			r.env.Say("%s        %s", methodFlags(methods[child]), name)
 		}
 	}
 	return nil
 }
 
-func abilities(may string) string {
+func methodFlags(methods string) string {
 	var out strings.Builder
 	for _, a := range [][2]string{
 		{"D", "D"}, {http.MethodGet, "r"}, {http.MethodPut, "w"}, {http.MethodPost, "c"}, {http.MethodDelete, "d"},
 	} {
-		if strings.Contains(may, a[0]) {
+		if strings.Contains(methods, a[0]) {
 			out.WriteString(a[1])
 		} else {
 			out.WriteString("-")
@@ -274,14 +274,14 @@ func (r *pveRun) children(path []string, variable string) ([]string, error) {
 // pveshUsage prints Proxmox VE's schema for the parameters that Sauh accepts.
 func pveshUsage(r *pveRun) error {
 	only := r.params.Get("command")
-	if err := r.allowed("api_path", "command", "verbose", "returns"); err != nil {
+	if err := r.checkOptions("api_path", "command", "verbose", "returns"); err != nil {
 		return err
 	}
 	path, err := r.requestedPath()
 	if err != nil {
 		return err
 	}
-	all, err := r.implemented()
+	all, err := r.implementedMethods()
 	if err != nil {
 		return err
 	}

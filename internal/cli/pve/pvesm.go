@@ -60,24 +60,24 @@ func pvesmCommand(env *command.Env) *cobra.Command {
 			example: "nas:101/vm-101-disk-0.raw raw+size disk.stream",
 		},
 		{
-			name: "scan nfs", old: "nfsscan", args: "SERVER", call: scan + "nfs", show: showFields("path", "options"),
+			name: "scan nfs", aliases: "nfsscan", args: "SERVER", call: scan + "nfs", show: showFields("path", "options"),
 			short: "List the exports of an NFS server", example: "10.0.0.9",
 		},
 		{
-			name: "scan lvm", old: "lvmscan", call: scan + "lvm", show: showFields("vg"),
+			name: "scan lvm", aliases: "lvmscan", call: scan + "lvm", show: showFields("vg"),
 			short: "List this node's volume groups",
 		},
 		{
-			name: "scan lvmthin", old: "lvmthinscan", args: "VG", call: scan + "lvmthin", show: showFields("lv"),
+			name: "scan lvmthin", aliases: "lvmthinscan", args: "VG", call: scan + "lvmthin", show: showFields("lv"),
 			short: "List the thin pools of a volume group", example: "pve",
 		},
 		{
-			name: "scan zfs", old: "zfsscan", call: scan + "zfs", show: showFields("pool"),
+			name: "scan zfs", aliases: "zfsscan", call: scan + "zfs", show: showFields("pool"),
 			short: "List this node's ZFS pools and datasets",
 		},
-		{name: "scan cifs", old: "cifsscan", refuse: unsupportedStorage("cifs")},
-		{name: "scan iscsi", old: "iscsiscan", refuse: unsupportedStorage("iscsi")},
-		{name: "scan pbs", refuse: unsupportedStorage("pbs")},
+		{name: "scan cifs", aliases: "cifsscan", unsupported: unsupportedStorage("cifs")},
+		{name: "scan iscsi", aliases: "iscsiscan", unsupported: unsupportedStorage("iscsi")},
+		{name: "scan pbs", unsupported: unsupportedStorage("pbs")},
 		{
 			name: "prune-backups", args: "STORAGE", options: "dry-run? type vmid " + keepOptions, do: pruneStorage,
 			short: "Delete the backups that a retention does not keep", example: "nas --keep-last 3 --dry-run",
@@ -89,8 +89,8 @@ func pvesmCommand(env *command.Env) *cobra.Command {
 			example: "nas:backup/vzdump-qemu-100-2026_01_02-03_04_05.vma.zst",
 		},
 		{
-			name:   "apiinfo",
-			refuse: "Sauh has no API for storage plugins; see 'sauh storage add --help' for its storage types",
+			name:        "apiinfo",
+			unsupported: "Sauh has no API for storage plugins; see 'sauh storage add --help' for its storage types",
 		},
 	})
 }
@@ -156,7 +156,7 @@ func showFields(first string, more ...string) func(*pveRun, json.RawMessage) err
 
 // freeVolume always waits for the deletion, so --delay changes nothing.
 func freeVolume(r *pveRun) error {
-	if err := r.allowed("volume", "storage", "delay"); err != nil {
+	if err := r.checkOptions("volume", "storage", "delay"); err != nil {
 		return err
 	}
 	volid, given := r.params.Get("volume"), r.params.Get("storage")

@@ -13,14 +13,15 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// readRepositoryFiles replaces the options that name files by their content, as pvesm does for its own keys.
+// readRepositoryFiles replaces the value of each option that names a file with the file's content, as Proxmox VE's
+// pvesm does for its key files.
 func readRepositoryFiles(r *pveRun) error {
 	for _, name := range []string{"secret-key", "ssh-key", "ssh-password", "ca-cert"} {
 		if !r.params.Has(name) {
 			continue
 		}
 		text, err := r.env.ReadText(r.params.Get(name))
-		if errors.Is(err, fs.ErrNotExist) { // the value may be the secret itself, so it is not repeated
+		if errors.Is(err, fs.ErrNotExist) { // the value may be the secret itself, so the error omits it
 			return command.UsageError(r.cmd, "--%s takes the name of a file, or - for standard input", name)
 		} else if err != nil {
 			return fmt.Errorf("--%s: %w", name, err)
@@ -57,7 +58,7 @@ const keepOptions = "keep-all? keep-last keep-hourly keep-daily keep-weekly keep
 
 func pruneStorage(r *pveRun) error {
 	keeps := strings.Fields(strings.ReplaceAll(keepOptions, "?", ""))
-	if err := r.allowed(append([]string{"storage", "dry-run", "type", "vmid"}, keeps...)...); err != nil {
+	if err := r.checkOptions(append([]string{"storage", "dry-run", "type", "vmid"}, keeps...)...); err != nil {
 		return err
 	}
 	var rules []string

@@ -23,7 +23,7 @@ import (
 
 // streamFormat checks the options of an export or import, and returns the format of the volume.
 func (r *pveRun) streamFormat(options ...string) (storage.Format, error) {
-	if err := r.allowed(append(options, "volume", "format", "filename", "with-snapshots")...); err != nil {
+	if err := r.checkOptions(append(options, "volume", "format", "filename", "with-snapshots")...); err != nil {
 		return "", err
 	}
 	volid := r.params.Get("volume")

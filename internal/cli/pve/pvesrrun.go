@@ -4,7 +4,7 @@ import "net/url"
 
 // runJobs runs one replication job or, without an ID, those of this node that are due.
 func runJobs(r *pveRun) error {
-	if err := r.allowed("id", "mail", "verbose"); err != nil {
+	if err := r.checkOptions("id", "mail", "verbose"); err != nil {
 		return err
 	}
 	if r.params.Get("mail") == "1" {

@@ -18,15 +18,15 @@ func pveumCommand(env *command.Env) *cobra.Command {
 			},
 		},
 		{
-			name: "user add", old: "useradd", args: "USERID", call: "POST /access/users", short: "Create a user",
+			name: "user add", aliases: "useradd", args: "USERID", call: "POST /access/users", short: "Create a user",
 			example: "joe@pve --groups ops",
 		},
 		{
-			name: "user modify", old: "usermod", args: "USERID", call: "PUT " + user, short: "Update a user",
+			name: "user modify", aliases: "usermod", args: "USERID", call: "PUT " + user, short: "Update a user",
 			example: "joe@pve --enable 0",
 		},
 		{
-			name: "user delete", old: "userdel", args: "USERID", call: "DELETE " + user, short: "Delete a user",
+			name: "user delete", aliases: "userdel", args: "USERID", call: "DELETE " + user, short: "Delete a user",
 			example: "joe@pve",
 		},
 		{
@@ -83,15 +83,15 @@ func pveumCommand(env *command.Env) *cobra.Command {
 			columns: []string{"groupid", "comment", "users"},
 		},
 		{
-			name: "group add", old: "groupadd", args: "GROUPID", call: "POST /access/groups", short: "Create a group",
+			name: "group add", aliases: "groupadd", args: "GROUPID", call: "POST /access/groups", short: "Create a group",
 			example: "ops",
 		},
 		{
-			name: "group modify", old: "groupmod", args: "GROUPID", call: "PUT /access/groups/{groupid}",
+			name: "group modify", aliases: "groupmod", args: "GROUPID", call: "PUT /access/groups/{groupid}",
 			short: "Update a group", example: "ops --comment 'Operations team'",
 		},
 		{
-			name: "group delete", old: "groupdel", args: "GROUPID", call: "DELETE /access/groups/{groupid}",
+			name: "group delete", aliases: "groupdel", args: "GROUPID", call: "DELETE /access/groups/{groupid}",
 			short: "Delete a group", example: "ops",
 		},
 		{
@@ -99,15 +99,15 @@ func pveumCommand(env *command.Env) *cobra.Command {
 			columns: []string{"roleid", "privs", "special"},
 		},
 		{
-			name: "role add", old: "roleadd", args: "ROLEID", call: "POST /access/roles", short: "Create a role",
+			name: "role add", aliases: "roleadd", args: "ROLEID", call: "POST /access/roles", short: "Create a role",
 			example: "Watcher --privs VM.Audit,Datastore.Audit",
 		},
 		{
-			name: "role modify", old: "rolemod", args: "ROLEID", call: "PUT /access/roles/{roleid}",
+			name: "role modify", aliases: "rolemod", args: "ROLEID", call: "PUT /access/roles/{roleid}",
 			short: "Update a role", example: "Watcher --privs VM.Audit",
 		},
 		{
-			name: "role delete", old: "roledel", args: "ROLEID", call: "DELETE /access/roles/{roleid}",
+			name: "role delete", aliases: "roledel", args: "ROLEID", call: "DELETE /access/roles/{roleid}",
 			short: "Delete a role", example: "Watcher",
 		},
 		{
@@ -115,11 +115,11 @@ func pveumCommand(env *command.Env) *cobra.Command {
 			columns: []string{"path", "propagate", "roleid", "type", "ugid"},
 		},
 		{
-			name: "acl modify", old: "aclmod", args: "PATH", call: "PUT /access/acl", short: "Grant roles on a path",
+			name: "acl modify", aliases: "aclmod", args: "PATH", call: "PUT /access/acl", short: "Grant roles on a path",
 			example: "/vms/100 --users joe@pve --roles PVEVMUser", renamed: who,
 		},
 		{
-			name: "acl delete", old: "acldel", args: "PATH", call: "PUT /access/acl?delete=1",
+			name: "acl delete", aliases: "acldel", args: "PATH", call: "PUT /access/acl?delete=1",
 			short: "Revoke roles on a path", example: "/vms/100 --users joe@pve --roles PVEVMUser", renamed: who,
 		},
 		{name: "pool list", call: "GET /pools", short: "List pools", columns: []string{"poolid", "comment"}},
@@ -152,41 +152,41 @@ func pveumCommand(env *command.Env) *cobra.Command {
 func pvecephCommand(env *command.Env) *cobra.Command {
 	const ceph = "/nodes/{node}/ceph/"
 	return pveProgram(env, "pveceph", "Manage Ceph (Proxmox VE-compatible)", "status", []pveCommand{
-		{name: "status", as: "ceph status", short: "Show Ceph status"},
-		{name: "install", as: "ceph install", short: "Install the Ceph packages on this node"},
+		{name: "status", aliasOf: "ceph status", short: "Show Ceph status"},
+		{name: "install", aliasOf: "ceph install", short: "Install the Ceph packages on this node"},
 		{
 			name: "init", call: "POST " + ceph + "init", short: "Create the initial Ceph configuration",
 			example: "--network 10.0.2.0/24",
 		},
-		{name: "mon create", old: "createmon", as: "ceph mon create", short: "Create a monitor on this node"},
+		{name: "mon create", aliases: "createmon", aliasOf: "ceph mon create", short: "Create a monitor on this node"},
 		{
-			name: "mon destroy", old: "destroymon", as: "ceph mon destroy --node", args: "NODE",
+			name: "mon destroy", aliases: "destroymon", aliasOf: "ceph mon destroy --node", args: "NODE",
 			short: "Destroy a monitor", example: "n2",
 		},
-		{name: "mgr create", old: "createmgr", as: "ceph mgr create", short: "Create a manager on this node"},
+		{name: "mgr create", aliases: "createmgr", aliasOf: "ceph mgr create", short: "Create a manager on this node"},
 		{
-			name: "mgr destroy", old: "destroymgr", as: "ceph mgr destroy --node", args: "NODE",
+			name: "mgr destroy", aliases: "destroymgr", aliasOf: "ceph mgr destroy --node", args: "NODE",
 			short: "Destroy a manager", example: "n2",
 		},
 		{
-			name: "osd create", old: "createosd", as: "ceph osd create", args: "PATH",
+			name: "osd create", aliases: "createosd", aliasOf: "ceph osd create", args: "PATH",
 			short: "Create an OSD on a disk of this node", example: "/dev/sdb",
 		},
 		{
-			name: "osd destroy", old: "destroyosd", as: "ceph osd destroy", args: "ID",
+			name: "osd destroy", aliases: "destroyosd", aliasOf: "ceph osd destroy", args: "ID",
 			short: "Destroy an OSD on this node", example: "2 --cleanup",
 		},
 		{
-			name: "pool create", old: "createpool", args: "NAME", call: "POST " + ceph + "pool", short: "Create a pool",
+			name: "pool create", aliases: "createpool", args: "NAME", call: "POST " + ceph + "pool", short: "Create a pool",
 			example: "vms --size 3 --add_storages",
 		},
-		{name: "pool ls", old: "lspools", as: "ceph pool list", short: "List pools"},
+		{name: "pool ls", aliases: "lspools", aliasOf: "ceph pool list", short: "List pools"},
 		{
-			name: "pool destroy", old: "destroypool", args: "NAME", call: "DELETE " + ceph + "pool/{name}",
+			name: "pool destroy", aliases: "destroypool", args: "NAME", call: "DELETE " + ceph + "pool/{name}",
 			short: "Destroy a Ceph pool", example: "vms --remove_storages",
 		},
 		{
-			name: "purge", refuse: "use 'sauh ceph purge' to remove Ceph from all nodes, or 'sauh ceph osd destroy', " +
+			name: "purge", unsupported: "use 'sauh ceph purge' to remove Ceph from all nodes, or 'sauh ceph osd destroy', " +
 				"'mgr destroy' and 'mon destroy' to remove it from one node",
 		},
 	})

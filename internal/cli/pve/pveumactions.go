@@ -78,7 +78,7 @@ func showPermissions(r *pveRun) error {
 	})
 }
 
-// withPassword calls a method that needs a password, and reads that unless it was given.
+// withPassword calls a method that needs a password, which it gets from read unless the command line has one.
 func (r *pveRun) withPassword(call string, read func() (string, error)) (json.RawMessage, error) {
 	if !r.params.Has("password") {
 		password, err := read()
@@ -121,7 +121,7 @@ func (r *pveRun) secondFactors(user string) (factors []secondFactor, err error) 
 }
 
 func listSecondFactors(r *pveRun) error {
-	if err := r.allowed("userid"); err != nil {
+	if err := r.checkOptions("userid"); err != nil {
 		return err
 	}
 	show := func(indent string, factors []secondFactor) {
@@ -153,7 +153,7 @@ func listSecondFactors(r *pveRun) error {
 // deleteSecondFactors deletes the factor that --id names, or else all of the user's.
 func deleteSecondFactors(r *pveRun) error {
 	const call = "DELETE /access/tfa/{userid}/{id}"
-	if err := r.allowed("userid", "id", "password"); err != nil {
+	if err := r.checkOptions("userid", "id", "password"); err != nil {
 		return err
 	}
 	if r.params.Has("id") {

@@ -11,7 +11,8 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 )
 
-// pveversionCommand needs no agent. Scripts take the second field between slashes as the version.
+// pveversionCommand returns `pveversion`, which works offline. It reports api.LevelVersion, the Proxmox VE version that
+// Sauh is compatible with, as the second slash-separated field, where scripts expect it.
 func pveversionCommand(env *command.Env) *cobra.Command {
 	cmd := newCommand(env, pveCommand{
 		short: "Show the Proxmox VE version that Sauh is compatible with, and Sauh's own", example: "--verbose",

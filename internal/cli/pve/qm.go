@@ -31,7 +31,7 @@ func qmCommand(env *command.Env) *cobra.Command {
 		},
 		{
 			name: "status", args: "VMID", call: "GET " + guest + "/status/current", short: "Show a guest's status",
-			example: "100", own: []string{"verbose"}, show: showQMStatus,
+			example: "100", localOptions: []string{"verbose"}, show: showQMStatus,
 		},
 		{
 			name: "config", args: "VMID", call: "GET " + guest + "/config", short: "Show a guest's configuration",
@@ -83,20 +83,20 @@ func qmCommand(env *command.Env) *cobra.Command {
 			example: "100", show: showSnapshots,
 		},
 		{
-			name: "disk resize", old: "resize", args: "VMID DISK SIZE", call: "PUT " + guest + "/resize",
+			name: "disk resize", aliases: "resize", args: "VMID DISK SIZE", call: "PUT " + guest + "/resize",
 			short: "Grow a disk", example: "100 scsi0 +4G",
 		},
 		{
-			name: "disk move", old: "move-disk move_disk", args: "VMID DISK [STORAGE]",
+			name: "disk move", aliases: "move-disk move_disk", args: "VMID DISK [STORAGE]",
 			call: "POST " + guest + "/move_disk", short: "Move a disk to another storage or guest",
 			example: "100 scsi0 nas --delete",
 		},
 		{
-			name: "disk unlink", old: "unlink", args: "VMID", call: "PUT " + guest + "/unlink",
+			name: "disk unlink", aliases: "unlink", args: "VMID", call: "PUT " + guest + "/unlink",
 			short: "Detach disks from a guest", example: "100 --idlist scsi1",
 		},
 		{
-			name: "disk rescan", old: "rescan", options: "vmid dryrun?", do: rescanDisks,
+			name: "disk rescan", aliases: "rescan", options: "vmid dryrun?", do: rescanDisks,
 			short: "Rescan volumes and update disk sizes for one or all guests on this node", example: "--vmid 100",
 		},
 		{
@@ -104,7 +104,7 @@ func qmCommand(env *command.Env) *cobra.Command {
 			example: "100 ctrl-alt-delete",
 		},
 		{
-			name: "terminal", as: "vm console", args: "VMID",
+			name: "terminal", aliasOf: "vm console", args: "VMID",
 			short: "Attach to a guest's serial console (Ctrl-] to detach)", example: "100",
 		},
 		{
@@ -116,7 +116,7 @@ func qmCommand(env *command.Env) *cobra.Command {
 			example: "100 --timeout 60",
 		},
 		{
-			name: "guest cmd", old: "agent", args: "VMID COMMAND", do: guestCommand, short: "Run a guest agent command",
+			name: "guest cmd", aliases: "agent", args: "VMID COMMAND", do: guestCommand, short: "Run a guest agent command",
 			example: "100 ping",
 		},
 		{
@@ -145,7 +145,7 @@ func qmCommand(env *command.Env) *cobra.Command {
 			short: "Show the cloud-init options with pending changes", example: "100", show: showQMPending,
 		},
 		{
-			name: "showcmd", as: "vm showcmd", args: "VMID", short: "Show the QEMU command line of a guest",
+			name: "showcmd", aliasOf: "vm showcmd", args: "VMID", short: "Show the QEMU command line of a guest",
 			example: "100 --pretty",
 		},
 		{
@@ -155,22 +155,22 @@ func qmCommand(env *command.Env) *cobra.Command {
 			example: "100 nas:import/appliance.ova --storage nas",
 		},
 		{
-			name: "enroll-efi-keys", refuse: "Sauh cannot add certificates to an existing EFI disk; " +
+			name: "enroll-efi-keys", unsupported: "Sauh cannot add certificates to an existing EFI disk; " +
 				"update them from within the guest, or replace efidisk0 with STORAGE:1,efitype=4m," +
 				"pre-enrolled-keys=1, which resets the boot entries",
 		},
 		{
-			name: "remote-migrate", refuse: "Sauh cannot migrate a guest to another cluster; export its disks with " +
+			name: "remote-migrate", unsupported: "Sauh cannot migrate a guest to another cluster; export its disks with " +
 				"'sauh vm disk export' and import them there",
 		},
 		{
-			name:   "vncproxy",
-			refuse: "Sauh does not serve VNC on standard input and output; use the web UI's console or 'sauh vm spice'",
+			name:        "vncproxy",
+			unsupported: "Sauh does not serve VNC on standard input and output; use the web UI's console or 'sauh vm spice'",
 		},
 	}
 	for _, name := range []string{"cleanup", "mtunnel", "nbdstop"} {
 		list = append(list, pveCommand{
-			name: name, refuse: "only Proxmox VE's own services run this command; Sauh does not need it",
+			name: name, unsupported: "only Proxmox VE's own services run this command; Sauh does not need it",
 		})
 	}
 	for verb, short := range map[string]string{
@@ -238,7 +238,7 @@ func showQMStatus(r *pveRun, data json.RawMessage) error {
 	if err != nil {
 		return err
 	}
-	if pveBool(r.own.Get("verbose")) != "1" {
+	if pveBool(r.localOptions.Get("verbose")) != "1" {
 		r.env.Say("status: %s", cmp.Or(text(all["qmpstatus"]), text(all["status"])))
 		return nil
 	}
@@ -331,8 +331,8 @@ func showText(r *pveRun, data json.RawMessage) error {
 	return err
 }
 
-// allowed refuses options that a command does not have.
-func (r *pveRun) allowed(names ...string) error {
+// checkOptions returns a usage error if the command line has an option that is not in names.
+func (r *pveRun) checkOptions(names ...string) error {
 	for name := range r.params {
 		if !slices.Contains(names, name) {
 			return command.UsageError(r.cmd, "%s does not support --%s in Sauh", r.cmd.CommandPath(), name)
@@ -342,7 +342,7 @@ func (r *pveRun) allowed(names ...string) error {
 }
 
 func guestCommand(r *pveRun) error {
-	if err := r.allowed("vmid", "command"); err != nil {
+	if err := r.checkOptions("vmid", "command"); err != nil {
 		return err
 	}
 	g, err := r.guest()
@@ -373,7 +373,7 @@ const maxStdin = 1 << 20
 
 // guestExec behaves as in Proxmox VE: it prints JSON, and exits with status 0 regardless of the program's status.
 func guestExec(r *pveRun) error {
-	if err := r.allowed("vmid", "timeout", "synchronous", "pass-stdin"); err != nil {
+	if err := r.checkOptions("vmid", "timeout", "synchronous", "pass-stdin"); err != nil {
 		return err
 	}
 	if len(r.rest) == 0 {
@@ -424,9 +424,9 @@ func guestExec(r *pveRun) error {
 	return pretty(r.env.Stdout, last)
 }
 
-func (r *pveRun) seconds(name string, otherwise int) (time.Duration, error) {
+func (r *pveRun) seconds(name string, defaultSeconds int) (time.Duration, error) {
 	if !r.params.Has(name) {
-		return time.Duration(otherwise) * time.Second, nil
+		return time.Duration(defaultSeconds) * time.Second, nil
 	}
 	n, err := strconv.Atoi(r.params.Get(name))
 	if err != nil || n < 0 {
@@ -455,7 +455,7 @@ func (r *pveRun) poll(limit time.Duration, done func() (bool, error)) error {
 }
 
 func qmWait(r *pveRun) error {
-	if err := r.allowed("vmid", "timeout"); err != nil {
+	if err := r.checkOptions("vmid", "timeout"); err != nil {
 		return err
 	}
 	limit, err := r.seconds("timeout", 0)
@@ -473,7 +473,7 @@ func qmWait(r *pveRun) error {
 }
 
 func qmMonitor(r *pveRun) error {
-	if err := r.allowed("vmid"); err != nil {
+	if err := r.checkOptions("vmid"); err != nil {
 		return err
 	}
 	g, err := r.guest()
@@ -508,7 +508,7 @@ func qmMonitor(r *pveRun) error {
 }
 
 func rescanDisks(r *pveRun) error {
-	if err := r.allowed("vmid", "dryrun"); err != nil {
+	if err := r.checkOptions("vmid", "dryrun"); err != nil {
 		return err
 	}
 	rescan := r.c.For(r.kind()).RescanGuest

@@ -15,7 +15,8 @@ func qmrestoreCommand(env *command.Env) *cobra.Command {
 		args: "ARCHIVE VMID", call: call, short: "Restore a VM from a backup",
 		example: "local:backup/vzdump-qemu-100-2026_01_02-03_04_05.vma.zst 100 --storage nas",
 		do: func(r *pveRun) error {
-			if _, err := os.Stat(r.params.Get("archive")); err == nil { // the agent has another working directory
+			// the agent (the per-node daemon) has another working directory
+			if _, err := os.Stat(r.params.Get("archive")); err == nil {
 				path, err := filepath.Abs(r.params.Get("archive"))
 				if err != nil {
 					return err

@@ -88,7 +88,7 @@ func (r *pveRun) storageOf(volid string) (string, error) {
 }
 
 func volumePath(r *pveRun) error {
-	if err := r.allowed("volume"); err != nil {
+	if err := r.checkOptions("volume"); err != nil {
 		return err
 	}
 	name, err := r.storageOf(r.params.Get("volume"))
@@ -145,14 +145,14 @@ func pvesrCommand(env *command.Env) *cobra.Command {
 			name: "delete", args: "ID", call: "DELETE " + job, short: "Delete a replication job and its replicas",
 			example: "100-0 --keep",
 		},
-		{name: "prepare-local-job", refuse: internal},
-		{name: "finalize-local-job", refuse: internal},
-		{name: "set-state", refuse: internal},
+		{name: "prepare-local-job", unsupported: internal},
+		{name: "finalize-local-job", unsupported: internal},
+		{name: "set-state", unsupported: internal},
 		{
 			name: "run", args: "[ID]", options: "id mail? verbose?", do: runJobs,
 			short: "Run a replication job, or this node's jobs that are due", example: "--id 100-0 --verbose",
 		},
-		{name: "schedule-now", args: "ID", as: "replication run", short: "Run a replication job now", example: "100-0"},
+		{name: "schedule-now", args: "ID", aliasOf: "replication run", short: "Run a replication job now", example: "100-0"},
 	})
 }
 

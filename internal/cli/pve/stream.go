@@ -16,8 +16,8 @@ import (
 	"sauh.dev/sauh/internal/core/vzdump"
 )
 
-// pipe is the socket through which the agent reaches this command's standard input or output. vzdump.StreamPrefix
-// describes the protocol.
+// pipe is the socket through which the agent (the per-node daemon) reaches this command's standard input or output.
+// vzdump.StreamPrefix describes the protocol.
 type pipe struct {
 	listener *net.UnixListener
 	// address is the parameter that names the pipe.
@@ -49,13 +49,14 @@ func (r *pveRun) openPipe() (*pipe, error) {
 	})}, nil
 }
 
-// accept waits for the agent. Afterwards nothing is left to remove, even if a signal ends the command.
+// accept waits for the agent to connect, and then removes the socket, so that nothing is left behind even if a signal
+// ends the command.
 func (p *pipe) accept() (*net.UnixConn, error) {
 	defer p.close()
 	return p.listener.AcceptUnix()
 }
 
-// receive copies an archive to out, and confirms it once it is written.
+// receive copies an archive to out, and then acknowledges it by sending its size to the agent.
 func (p *pipe) receive(out io.Writer) error {
 	conn, err := p.accept()
 	if err != nil {
@@ -69,15 +70,15 @@ func (p *pipe) receive(out io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("the archive on standard output is incomplete: %w", err)
 	}
-	if _, err := fmt.Fprint(conn, size); err != nil && size > 0 { // the agent has given up, and its task says why
-		// tar takes a stream that ends between two files for complete. This text reaches into its next header, but is
-		// much shorter than what the agent has withheld.
+	if _, err := fmt.Fprint(conn, size); err != nil && size > 0 { // the agent has aborted; its task has the reason
+		// tar treats a stream that ends between two files as complete. This text corrupts the next header so that tar
+		// fails, but is much shorter than the end of the archive that the agent has withheld.
 		fmt.Fprint(out, strings.Repeat("the backup has failed\n", 64))
 	}
 	return nil
 }
 
-// syncIfFile reveals the errors that a file system reports only when it writes its cache.
+// syncIfFile calls fsync if out is a regular file, to detect the errors that a file system reports only on writeback.
 func syncIfFile(out io.Writer) error {
 	if f, ok := out.(*os.File); ok {
 		if stat, err := f.Stat(); err == nil && stat.Mode().IsRegular() {
@@ -104,7 +105,7 @@ func (r *pveRun) offerStdin(p pveCommand) (done func(), err error) {
 		return nil, err
 	}
 	r.params.Set(key, in.address)
-	go func() { // it cannot be waited for, because nothing interrupts a read of standard input
+	go func() { // not waited for, because a read of standard input cannot be interrupted
 		if conn, err := in.accept(); err == nil {
 			_, _ = io.Copy(conn, r.env.Stdin) // the restore fails on an archive that ends early
 			_ = conn.Close()

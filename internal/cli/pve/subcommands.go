@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 )
 
-// upstreamCommands lists the subcommands of each program and group in Proxmox VE, without aliases. Prefixes are
+// upstreamCommands lists the subcommands of each program and group in Proxmox VE, without aliases. Abbreviations are
 // resolved against these, whether or not Sauh has the command.
 func upstreamCommands() map[string]string {
 	const daemon, edit = "create destroy", "add delete list modify"

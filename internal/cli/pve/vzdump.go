@@ -24,21 +24,21 @@ func vzdumpCommand(env *command.Env) *cobra.Command {
 	return newCommand(env, pveCommand{
 		args: "VMID...", call: vzdumpCall, short: "Back up guests of this node", do: runVZDump,
 		example: "100 101 --storage backups --compress zstd", options: "node maxfiles",
-		own: []string{"node", "maxfiles"},
+		localOptions: []string{"node", "maxfiles"},
 	}, "vzdump", "vzdump")
 }
 
-// runVZDump prints the task's log, as Proxmox VE's command does. As there, --node makes it do nothing on other nodes,
-// so that all nodes can share a cron table.
+// runVZDump starts a backup and prints the task's log, as Proxmox VE's command does. As in Proxmox VE, --node makes it
+// do nothing on other nodes, so that all nodes can share a crontab.
 func runVZDump(r *pveRun) error {
 	toStdout := pveBool(r.params.Get("stdout")) == "1"
-	if r.own.Has("node") {
+	if r.localOptions.Has("node") {
 		status, err := r.c.ClusterStatus(r.ctx)
 		if err != nil {
 			return err
 		}
-		if other := status.Local != r.own.Get("node"); other && toStdout { // an empty stream is no backup
-			return fmt.Errorf("this is node %s; run vzdump --stdout on node %s", status.Local, r.own.Get("node"))
+		if other := status.Local != r.localOptions.Get("node"); other && toStdout { // empty output must not look like a backup
+			return fmt.Errorf("this is node %s; run vzdump --stdout on node %s", status.Local, r.localOptions.Get("node"))
 		} else if other {
 			return nil
 		}
@@ -60,12 +60,13 @@ func runVZDump(r *pveRun) error {
 	return err
 }
 
-// completeVZDump turns what only the command line has into parameters of the API.
+// completeVZDump converts the arguments, relative paths and --maxfiles to API parameters.
 func completeVZDump(r *pveRun) error {
 	if ids := append(r.params["vmid"], r.rest...); len(ids) > 0 {
 		r.params.Set("vmid", strings.Join(ids, ","))
 	}
-	for _, key := range []string{"dumpdir", "script", "tmpdir"} { // the agent has another working directory
+	// the agent (the per-node daemon) has another working directory
+	for _, key := range []string{"dumpdir", "script", "tmpdir"} {
 		if r.params.Get(key) == "" || !r.c.Local() {
 			continue
 		}
@@ -75,8 +76,8 @@ func completeVZDump(r *pveRun) error {
 		}
 		r.params.Set(key, path)
 	}
-	switch keep := r.own.Get("maxfiles"); { // Proxmox VE 8 and earlier
-	case !r.own.Has("maxfiles"):
+	switch keep := r.localOptions.Get("maxfiles"); { // Proxmox VE 8 and earlier
+	case !r.localOptions.Has("maxfiles"):
 	case r.params.Has("prune-backups"):
 		r.env.Warn("NOTE: maxfiles has no effect: prune-backups is set too")
 	case keep == "" || strings.Trim(keep, "0123456789") != "":
@@ -105,9 +106,10 @@ var repeatsArchive = regexp.MustCompile(`^\d\S+ \S+ (creating archive|created) .
 
 // followVZDump prints the log until the task ends.
 //
-// Proxmox VE names the archive in one line, and its scripts take the last word of each line that has the archive's
-// extension, without the quotes. Scripts for Sauh read two more such lines. These end in an empty quoted word, so that
-// the former still get exactly one path.
+// Proxmox VE names the archive in exactly one line. Scripts written for it take the last word of each line that has the
+// archive's extension, and strip the quotes. Sauh's log names the archive in two more lines, which scripts written for
+// Sauh read. followVZDump appends an empty quoted word to those two, so that the Proxmox VE scripts still get exactly
+// one path.
 func followVZDump(r *pveRun, upid string, out io.Writer) error {
 	if pveBool(r.params.Get("quiet")) == "1" {
 		out = io.Discard
@@ -138,7 +140,7 @@ func dumpToStdout(r *pveRun) error {
 		return err
 	}
 	received := make(chan error, 1)
-	go func() { received <- p.receive(r.env.Stdout) }() // nothing interrupts its writes
+	go func() { received <- p.receive(r.env.Stdout) }() // not waited for after Ctrl-C: its writes cannot be interrupted
 	err = followVZDump(r, upid, r.env.Stderr)
 	select {
 	case cause := <-received:
@@ -147,7 +149,8 @@ func dumpToStdout(r *pveRun) error {
 		}
 	case <-r.ctx.Done():
 	}
-	// The task may not have begun to write, and would still shut down the guest.
+	// Cancel the task. If it has not begun to write, it does not notice the closed pipe, and would still shut down the
+	// guest.
 	const cancelTimeout = 5 * time.Second
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.ctx), cancelTimeout)
 	defer cancel()

@@ -124,10 +124,10 @@ func (r *initRun) run(ctx context.Context, m setup.Machine) error {
 	for _, w := range plan.Warnings[shown:] {
 		fmt.Fprintln(r.env.Stderr, "warning: "+w)
 	}
-	return r.examine(ctx, plan.Member)
+	return r.runDoctor(ctx, plan.Member)
 }
 
-// plan asks again for an answer that the plan rejects.
+// plan asks for the missing options and returns the plan. If the plan rejects an answer, it asks that question again.
 func (r *initRun) plan(ctx context.Context, m setup.Machine) (*setup.Plan, error) {
 	if r.yes || r.dryRun {
 		return m.Plan(ctx, r.Options)
@@ -219,8 +219,9 @@ func (r *initRun) show(plan *setup.Plan) {
 	}
 }
 
-// examine runs `sauh doctor` once the agent responds. Warnings are normal on a new node and do not fail the command.
-func (r *initRun) examine(ctx context.Context, member bool) error {
+// runDoctor runs `sauh doctor` once the agent (the per-node daemon) responds. Warnings are normal on a new node and do
+// not fail the command.
+func (r *initRun) runDoctor(ctx context.Context, member bool) error {
 	c := r.env.LocalClient()
 	defer c.Close()
 	r.env.Say("==> run sauh doctor")
@@ -239,7 +240,7 @@ func (r *initRun) examine(ctx context.Context, member bool) error {
 		return nil
 	}
 	r.env.Say("The node is ready. Run 'sauh cluster create NAME' on the first node, or 'sauh cluster join' on another.")
-	// The commands suffice if the agent cannot report the address of its web UI.
+	// If the agent cannot report the address of its web UI, the hint above is enough.
 	if info, err := c.NodeInfo(ctx, "localhost"); err == nil && info.Standalone != nil && !info.Standalone.Unavailable {
 		r.env.Say("Or do either in a browser: log in as root at %s", info.Standalone.URL)
 		r.env.Say("The SHA-256 fingerprint of its certificate is\n  %s", info.Standalone.Fingerprint)

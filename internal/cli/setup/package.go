@@ -19,7 +19,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// agentAPI is what the package's commands need of the local agent, which may be of an older release.
+// agentAPI is what the package's commands need of the local agent (the per-node daemon), which may be of an older
+// release.
 type agentAPI interface {
 	NodeInfo(ctx context.Context, node string) (api.NodeInfo, error)
 	ClusterStatus(ctx context.Context) (api.ClusterStatus, error)
@@ -28,8 +29,9 @@ type agentAPI interface {
 	HAArm(ctx context.Context, node string) error
 }
 
-// services restarts and stops this node's services without making HA stop a guest. An agent that is away for longer
-// than its lease, or a loss of quorum, would do that.
+// services restarts and stops this node's services without making HA stop a guest. The guard (the node's self-fencing
+// daemon) freezes or kills HA-managed guests when the node's lease runs out, which happens if the agent is down for too
+// long or quorum is lost.
 type services struct {
 	agent agentAPI
 	guard func(context.Context) (guard.Status, error)
@@ -55,15 +57,16 @@ func packageCommand(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// dependents is what depends on this node's agent.
+// dependents describes the HA resources and the quorum that depend on this node's agent.
 type dependents struct {
 	node string
-	// own and foreign are the HA resources on this node and on the others.
-	own, foreign []string
+	// local and remote are the HA resources on this node and on the other nodes.
+	local, remote []string
 	// holdsQuorum is set if the other nodes have no quorum without this one.
 	holdsQuorum bool
 	disarmed    bool
-	// outdated names the members, including this one, that cannot run beside the new agent.
+	// outdated is an error that names the members, including this one, whose release is too old to run beside the new
+	// agent.
 	outdated error
 }
 
@@ -100,19 +103,19 @@ func (s services) dependents(ctx context.Context) (d dependents, err error) {
 		switch {
 		case r.State == "ignored":
 		case r.Node == d.node:
-			d.own = append(d.own, r.SID)
+			d.local = append(d.local, r.SID)
 		default:
-			d.foreign = append(d.foreign, r.SID)
+			d.remote = append(d.remote, r.SID)
 		}
 	}
 	if status.Disarm != "" && status.Until == 0 {
-		d.foreign = nil // they do not depend on quorum
+		d.remote = nil // disarmed indefinitely, so they do not depend on quorum
 	}
 	return d, nil
 }
 
-// released returns nil if the guard would stop no guest when the lease expires.
-func (s services) released(ctx context.Context) error {
+// checkGuardIdle returns nil if the guard would stop no guest when the lease expires.
+func (s services) checkGuardIdle(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	if _, err := s.run(ctx, "systemctl", "is-active", "sauh-guard"); err != nil {
@@ -125,10 +128,11 @@ func (s services) released(ctx context.Context) error {
 	return err
 }
 
-// disarmFor re-arms HA automatically if this command is killed.
-const disarmFor = 15 * time.Minute
+// disarmDuration limits how long HA is disarmed, so that it re-arms itself if this command is killed.
+const disarmDuration = 15 * time.Minute
 
-// restart never restarts the guard: some watchdogs cannot be stopped, and would reset the node in between.
+// restart restarts the agent, with HA disarmed on this node if there are HA resources. It never restarts the guard:
+// some watchdogs cannot be stopped, and would reset the node in between.
 func (s services) restart(ctx context.Context) error {
 	const again = "then run 'dpkg-reconfigure sauh'"
 	d, err := s.dependents(ctx)
@@ -138,21 +142,21 @@ func (s services) restart(ctx context.Context) error {
 	case d.outdated != nil:
 		return fmt.Errorf("the agent was not restarted: %w; install Sauh %s on this node before it reboots, and "+
 			"upgrade all nodes to that release first, or remove those that are gone", d.outdated, ha.MinRelease)
-	case d.holdsQuorum && len(d.foreign) > 0:
+	case d.holdsQuorum && len(d.remote) > 0:
 		return fmt.Errorf("the agent was not restarted, because the other nodes would lose quorum; bring all nodes "+
 			"online or run 'sauh ha disarm', %s", again)
 	}
-	disarm := len(d.own)+len(d.foreign) > 0 && !d.disarmed
+	disarm := len(d.local)+len(d.remote) > 0 && !d.disarmed
 	if disarm {
 		s.say("sauh: disarming HA on %s while its agent restarts", d.node)
-		if err := s.agent.HADisarm(ctx, api.HADisarm{Mode: "freeze", Node: d.node, For: disarmFor}); err != nil {
+		if err := s.agent.HADisarm(ctx, api.HADisarm{Mode: "freeze", Node: d.node, For: disarmDuration}); err != nil {
 			return fmt.Errorf("the agent was not restarted: %w; correct this, %s", err, again)
 		}
 	}
-	if err = await(ctx, queryTimeout, s.released); err != nil {
+	if err = await(ctx, queryTimeout, s.checkGuardIdle); err != nil {
 		err = fmt.Errorf("the agent was not restarted: %w; run 'sauh node drain %s', %s", err, d.node, again)
 	} else if err := s.restartAgent(ctx, d.node != ""); err != nil {
-		// Arming a node without a lease would have it fenced.
+		// HA stays disarmed: re-arming a node that has no lease would get it fenced.
 		return fmt.Errorf(
 			"the agent did not return after its restart: %w; see 'journalctl -u sauh-agent' and 'sauh ha status'", err,
 		)
@@ -169,7 +173,7 @@ func (s services) restart(ctx context.Context) error {
 	return err
 }
 
-// restartAgent waits until a member that had a lease has one again.
+// restartAgent restarts the agent and waits until it responds and, if the node had a lease before, has renewed it.
 func (s services) restartAgent(ctx context.Context, member bool) error {
 	before, err := s.agent.NodeInfo(ctx, client.LocalNode)
 	if err != nil {
@@ -178,23 +182,25 @@ func (s services) restartAgent(ctx context.Context, member bool) error {
 	if _, err := s.run(ctx, "systemctl", "restart", "sauh-agent"); err != nil {
 		return err
 	}
-	leased := func(i api.NodeInfo) bool { return i.ClusterMember && i.Guard.LeaseMS > 0 }
+	hasLease := func(i api.NodeInfo) bool { return i.ClusterMember && i.Guard.LeaseMS > 0 }
 	var last int64
 	return await(ctx, agentTimeout, func(ctx context.Context) error {
 		info, err := s.agent.NodeInfo(ctx, client.LocalNode)
-		if err != nil || !member || !leased(before) {
+		if err != nil || !member || !hasLease(before) {
 			return err
 		}
-		// The old agent's lease may not have run out yet. Only a renewal makes it longer.
+		// The old agent's lease may not have run out yet, so wait for the remaining time to increase, which only a
+		// renewal causes.
 		renewed := last > 0 && info.Guard.LeaseMS > last
-		if last = info.Guard.LeaseMS; !leased(info) || !renewed {
+		if last = info.Guard.LeaseMS; !hasLease(info) || !renewed {
 			return errors.New("the node has not renewed its lease")
 		}
 		return nil
 	})
 }
 
-// stop leaves other guests running. The caller stops the guard.
+// stop stops and disables the agent, unless HA-managed guests depend on it. Other guests keep running. The package's
+// script stops the guard afterwards.
 func (s services) stop(ctx context.Context) error {
 	var d dependents
 	_, inactive := s.run(ctx, "systemctl", "is-active", "sauh-agent")
@@ -207,19 +213,19 @@ func (s services) stop(ctx context.Context) error {
 		}
 	}
 	switch {
-	case len(d.own) > 0:
+	case len(d.local) > 0:
 		return fmt.Errorf("this node has HA resources (%s), and would be fenced without its agent; first move them "+
 			"with 'sauh node drain' or 'sauh vm migrate', or take them out of HA with 'sauh ha remove'",
-			strings.Join(d.own, ", "))
-	case d.holdsQuorum && len(d.foreign) > 0:
+			strings.Join(d.local, ", "))
+	case d.holdsQuorum && len(d.remote) > 0:
 		return errors.New("without this node, the others would lose quorum and stop their HA-managed guests; " +
 			"first run 'sauh cluster leave' or 'sauh ha disarm'")
 	}
 	if _, err := s.run(ctx, "systemctl", "stop", "sauh-agent"); err != nil {
 		return err
 	}
-	// Only the agent hands guests to the guard, so this result is final.
-	if err := s.released(ctx); err != nil {
+	// Only the agent registers guests with the guard, and it is stopped, so this result cannot change.
+	if err := s.checkGuardIdle(ctx); err != nil {
 		_, startErr := s.run(context.WithoutCancel(ctx), "systemctl", "start", "sauh-agent")
 		return errors.Join(fmt.Errorf("%w; first run 'sauh node drain NODE'", err), startErr)
 	}

@@ -14,14 +14,14 @@ import (
 	"sauh.dev/sauh/internal/ha/guard"
 )
 
-// node is n1 of three, with its agent, its guard and systemd.
+// node is a fake of n1, one of three nodes, with its agent, its guard (the self-fencing daemon) and systemd.
 type node struct {
-	noVote     bool
-	others     []api.NodeStatus
-	ha         api.HAStatus
-	offline    int
-	guarded    bool // the guard has a guest
-	keepsGuest bool // and keeps it when HA is disarmed
+	noVote        bool
+	others        []api.NodeStatus
+	ha            api.HAStatus
+	offline       int
+	guardHasGuest bool // a guest is registered with the guard
+	keepsGuest    bool // and stays registered when HA is disarmed
 	// noLease: the restarted agent cannot renew the lease.
 	noLease   bool
 	restarted time.Time
@@ -50,7 +50,7 @@ func (n *node) ClusterStatus(context.Context) (api.ClusterStatus, error) {
 func (n *node) HAStatus(context.Context) (api.HAStatus, error) { return n.ha, nil }
 
 func (n *node) HADisarm(_ context.Context, d api.HADisarm) error {
-	n.actions, n.guarded = append(n.actions, "disarm "+d.Node), n.keepsGuest
+	n.actions, n.guardHasGuest = append(n.actions, "disarm "+d.Node), n.keepsGuest
 	return nil
 }
 
@@ -63,7 +63,7 @@ func (n *node) services() services {
 	return services{
 		agent: n, say: func(string, ...any) {},
 		guard: func(context.Context) (s guard.Status, _ error) {
-			if n.guarded {
+			if n.guardHasGuest {
 				s.Groups = make([]lease.GroupStatus, 1)
 			}
 			return s, nil
@@ -93,7 +93,7 @@ func TestPackageScriptsNeverCauseHAToStopGuests(t *testing.T) {
 	}{
 		"upgrade without HA": {node{offline: 1}, restart, "restart sauh-agent", "<nil>"},
 		"upgrade with a guest": {
-			node{ha: on("n1"), guarded: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>",
+			node{ha: on("n1"), guardHasGuest: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>",
 		},
 		"upgrade of a disarmed node":     {node{ha: disarmed}, restart, "restart sauh-agent", "<nil>"},
 		"upgrade that would lose quorum": {node{ha: on("n2"), offline: 1}, restart, "", "lose quorum"},
@@ -101,7 +101,7 @@ func TestPackageScriptsNeverCauseHAToStopGuests(t *testing.T) {
 			node{ha: on("n2"), offline: 1, noVote: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>",
 		},
 		"upgrade, guest not released": {
-			node{ha: on("n1"), guarded: true, keepsGuest: true}, restart, "disarm n1, arm n1", "sauh node drain n1",
+			node{ha: on("n1"), guardHasGuest: true, keepsGuest: true}, restart, "disarm n1, arm n1", "sauh node drain n1",
 		},
 		"upgrade, lease not reacquired": {
 			node{ha: on("n1"), noLease: true}, restart, "disarm n1, restart sauh-agent", "not renewed",
@@ -114,10 +114,10 @@ func TestPackageScriptsNeverCauseHAToStopGuests(t *testing.T) {
 		"removal": {
 			node{ha: on("n2")}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>",
 		},
-		"removal with a guest":           {node{ha: on("n1"), guarded: true}, stop, "", "vm:100"},
+		"removal with a guest":           {node{ha: on("n1"), guardHasGuest: true}, stop, "", "vm:100"},
 		"removal that would lose quorum": {node{ha: on("n2"), offline: 1}, stop, "", "lose quorum"},
 		"removal as a guest arrives": {
-			node{ha: on("n2"), guarded: true}, stop, "stop sauh-agent, start sauh-agent", "sauh node drain",
+			node{ha: on("n2"), guardHasGuest: true}, stop, "stop sauh-agent, start sauh-agent", "sauh node drain",
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {

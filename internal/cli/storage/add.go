@@ -283,7 +283,7 @@ func storageSet(env *command.Env) *cobra.Command {
 	}
 	cmd.Flags().String(newPasswordFlag, "", "`file` with a new password for the repository; - to enter it")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		e, nothing := set.Edit(cmd)
+		e, errNoChange := set.Edit(cmd)
 		if err := readRepositoryFiles(env, cmd, e.Set); err != nil {
 			return err
 		}
@@ -291,7 +291,7 @@ func storageSet(env *command.Env) *cobra.Command {
 			return err
 		}
 		if len(e.Set)+len(e.Delete) == 0 {
-			return nothing
+			return errNoChange
 		}
 		if err := c.SetStorage(ctx, args[0], e); err != nil {
 			return err

@@ -33,7 +33,8 @@ use, the command names them and, on a terminal, asks for confirmation. It also a
 		if strings.HasPrefix(vol, storage.Backup+"/") {
 			question = "Permanently delete the backup " + args[0] + "?"
 		} else if strings.HasPrefix(vol, storage.ISO+"/") {
-			// A node of an earlier release does not report the use, and the deletion reports any other error itself.
+			// Errors are ignored: a node of an earlier release cannot report which guests use a file, and the deletion
+			// reports any other error itself.
 			if use, _ := c.FileUse(ctx, *node, args[0]); warnOfUse(env, args[0], use) {
 				question = "Delete it anyway?"
 			}

@@ -39,7 +39,7 @@ Run the command again to move the remaining disks.`,
 		}
 		l := &evacuation{env: env, c: c, from: args[0], to: args[1]}
 		if !*dry {
-			if err := l.awaitOthers(ctx); err != nil {
+			if err := l.awaitRunningMoves(ctx); err != nil {
 				return err
 			}
 		}
@@ -76,8 +76,8 @@ type sourceDisk struct {
 
 func (d sourceDisk) String() string { return fmt.Sprintf("%s of guest %d", d.key, d.guest) }
 
-// awaitOthers waits for disk moves that an earlier run started, because their guests are locked.
-func (l *evacuation) awaitOthers(ctx context.Context) error {
+// awaitRunningMoves waits for disk moves that an earlier run started, because their guests are locked.
+func (l *evacuation) awaitRunningMoves(ctx context.Context) error {
 	tasks, err := l.env.ListTasks(ctx, l.c, "")
 	if err != nil {
 		return err
@@ -180,15 +180,15 @@ func (l *evacuation) request(d sourceDisk) api.MoveDiskRequest {
 // checkTarget fails if the target storage cannot take the disks, because it is unavailable on their nodes or lacks
 // space.
 func (l *evacuation) checkTarget(ctx context.Context, disks []sourceDisk) error {
-	going := slices.DeleteFunc(slices.Clone(disks), func(d sourceDisk) bool { return d.obstacle != "" })
+	movable := slices.DeleteFunc(slices.Clone(disks), func(d sourceDisk) bool { return d.obstacle != "" })
 	nodes := []string{}
-	for _, d := range going {
+	for _, d := range movable {
 		if !slices.Contains(nodes, d.node) {
 			nodes = append(nodes, d.node)
 		}
 	}
 	if len(nodes) == 0 {
-		nodes = []string{client.LocalNode} // both storages must still exist
+		nodes = []string{client.LocalNode} // with no disk to move, still check that both storages exist
 	}
 	all := int64(0) // the total for a shared storage
 	for _, node := range nodes {
@@ -208,12 +208,12 @@ func (l *evacuation) checkTarget(ctx context.Context, disks []sourceDisk) error 
 			return fmt.Errorf("storage %s does not allow disk images (content: %s); choose another storage, "+
 				"or run 'sauh storage set %s --content %s'",
 				l.to, cmp.Or(to.Content, "none"), l.to, strings.Trim(to.Content+","+strings.Join(missing, ","), ","))
-		case len(going) == 0:
+		case len(movable) == 0:
 			return nil
 		case !to.Active:
 			return fmt.Errorf("nothing was moved because node %s cannot use storage %s: %s", node, l.to, to.Reason)
 		}
-		need, err := l.spaceNeeded(ctx, node, to, going)
+		need, err := l.spaceNeeded(ctx, node, to, movable)
 		if err != nil {
 			return err
 		}
@@ -304,16 +304,16 @@ func (l *evacuation) run(ctx context.Context, disks []sourceDisk) error {
 		l.env.Say("%s moved to %s (%d of %d)", d, l.to, i+1, len(disks))
 	}
 	l.reportObsoleteJobs(ctx)
-	stay := slices.DeleteFunc(slices.Clone(disks), func(d sourceDisk) bool { return d.obstacle == "" })
-	if len(stay) == 0 {
+	remaining := slices.DeleteFunc(slices.Clone(disks), func(d sourceDisk) bool { return d.obstacle == "" })
+	if len(remaining) == 0 {
 		l.env.Say("no guest disks remain on %s; you can remove it with 'sauh storage remove %s'", l.from, l.from)
 		return nil
 	}
-	for _, d := range stay {
+	for _, d := range remaining {
 		l.env.Say("%s was not moved (%s): %s", d, d.volume, d.obstacle)
 	}
 	return fmt.Errorf("%d of %d disks remain on storage %s; resolve the listed problems and run the command again",
-		len(stay), len(disks), l.from)
+		len(remaining), len(disks), l.from)
 }
 
 // reportObsoleteJobs lists the replication jobs that have nothing to replicate now that the disks are shared. It prints

@@ -79,7 +79,7 @@ sync. This requires ZFS or directory storages. The schedule is a Proxmox VE cale
 	return cmd
 }
 
-// addReplication uses Proxmox VE's route where that is enough.
+// addReplication uses Proxmox VE's API method, unless the server has to choose the target or move the disks.
 func addReplication(
 	ctx context.Context, c *client.Client, guest model.VMID, moveTo string, values map[string]string,
 ) (api.NewReplication, error) {
@@ -263,7 +263,7 @@ func failoverRows(env *command.Env, f api.Failover) (rows [][]string) {
 	switch {
 	case f.Synchronous && f.Lost == 0:
 		return [][]string{append(row[:len(row)-1], "none", "nothing; the disks on "+f.From+" become the replica", "")}
-	case f.Synchronous: // they keep their names, and are not overwritten
+	case f.Synchronous: // the old volumes keep their names, and are not overwritten
 		for _, volume := range f.Volumes {
 			rows = append(rows, append(slices.Clone(row), volume+" on "+f.From, "unknown"))
 		}
@@ -332,7 +332,7 @@ func replicationRemove(env *command.Env) *cobra.Command {
 		if err := c.RemoveReplication(ctx, args[0], keep, force); err != nil {
 			return err
 		}
-		left, exists, err := awaitRemoval(ctx, c, args[0], timeout)
+		job, exists, err := awaitRemoval(ctx, c, args[0], timeout)
 		switch {
 		case errors.Is(err, model.ErrForbidden): // listing jobs requires another privilege
 			env.Say("replication job %s is being removed", args[0])
@@ -342,7 +342,7 @@ func replicationRemove(env *command.Env) *cobra.Command {
 			env.Say("replication job %s removed", args[0])
 		default:
 			env.Say("replication job %s is being removed and remains listed until then: %s",
-				args[0], cmp.Or(left.State.Error, "waiting for its current operation to finish"))
+				args[0], cmp.Or(job.State.Error, "waiting for its current operation to finish"))
 		}
 		return nil
 	})

@@ -26,7 +26,7 @@ func synchronousRow(env *command.Env, r api.Replication) []string {
 		last, lag = env.FormatTime(r.State.Sync), time.Since(time.Unix(r.State.Sync, 0)).Round(time.Second).String()
 	}
 	if r.State.Synchronous.Status == model.SyncInSync {
-		lag = "0s" // whatever the difference between the clocks
+		lag = "0s" // regardless of clock skew between the nodes
 	}
 	failures := strconv.Itoa(r.State.Failures)
 	return []string{r.ID, r.Source, r.Target, synchronousMode(r), last, lag, "", "", "", failures, synchronousStatus(r)}

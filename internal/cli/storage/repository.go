@@ -51,7 +51,8 @@ func retentionFlags() []storageFlag {
 	}
 }
 
-// repositoryFiles are the options of a repository whose values are read from files, so that no secret is an argument.
+// repositoryFiles returns the options of a repository whose values are read from files, so that no secret appears on
+// the command line.
 func repositoryFiles() []storageFlag {
 	return []storageFlag{
 		{name: "password-file", key: "password", help: "`file` with the repository's password; - for standard input"},
@@ -103,7 +104,7 @@ func readNewPassword(env *command.Env, cmd *cobra.Command, params map[string]str
 	return nil
 }
 
-// AskRepositorySecrets reads the secrets that a new repository needs and params lack from standard input.
+// AskRepositorySecrets reads from standard input the secrets that a new repository needs and that are not in params.
 func AskRepositorySecrets(env *command.Env, params map[string]string) (err error) {
 	if _, given := params["password"]; !given {
 		if params["password"], err = env.ReadConfirmedSecret("repository password"); err != nil {

@@ -75,7 +75,8 @@ func storageList(env *command.Env) *cobra.Command {
 				}
 				if server := cmp.Or(s.Keys["endpoint"], s.Keys["server"]); s.Type == pveconf.TypeKopia && server != "" {
 					place := path.Join("/", s.Keys["bucket"], s.Keys["prefix"], s.Keys["path"])
-					space = []string{"", "", "", s.Keys["backend"] + "://" + server + place} // it reports no capacity
+					// a remote repository reports no capacity
+					space = []string{"", "", "", s.Keys["backend"] + "://" + server + place}
 				}
 				rows = append(rows, append([]string{
 					s.Storage, s.Type, s.Content, output.YesNo(s.Shared), output.YesNo(s.LateWrites), active,

@@ -27,7 +27,7 @@ const (
 	agentChunkSize = 120 << 10
 )
 
-// agentCall is one `sauh vm agent VMID …`.
+// agentCall is one run of `sauh vm agent VMID …`, which talks to qemu-guest-agent in the guest.
 type agentCall struct {
 	env   *command.Env
 	cmd   *cobra.Command
@@ -40,7 +40,7 @@ type agentCall struct {
 	args []string // after the command's name
 }
 
-func vmAgent(env noun) *cobra.Command {
+func vmAgent(env guestEnv) *cobra.Command {
 	a := agentCall{env: env.Env}
 	cmd := &cobra.Command{
 		Use: "agent VMID COMMAND [ARGUMENT...]", Short: "Run a guest agent command",
@@ -141,7 +141,7 @@ func (a agentCall) query(ctx context.Context, name string) error {
 	return nil
 }
 
-// checkTrim warns of the disks and file systems that were not trimmed, and fails if that is all file systems.
+// checkTrim warns of the disks and file systems that were not trimmed, and fails if no file system was trimmed.
 func (a agentCall) checkTrim(response json.RawMessage) error {
 	var result struct {
 		Paths    []struct{ Path, Error string }

@@ -35,7 +35,7 @@ type applianceTarget struct {
 	bridges         []string // one for all NICs, or one for each
 }
 
-func vmImport(env noun) *cobra.Command {
+func vmImport(env guestEnv) *cobra.Command {
 	var target applianceTarget
 	cmd := &cobra.Command{
 		Use: "import VMID APPLIANCE", Short: "Create a guest from an OVA or OVF appliance",
@@ -97,7 +97,8 @@ func vmImport(env noun) *cobra.Command {
 	return cmd
 }
 
-// readAppliance asks the node about a volume. The API has no method for other files, so it reads those itself.
+// readAppliance returns the metadata of an appliance. It asks the node if the appliance is a volume. The API has no
+// method for other files, so it parses those locally.
 func readAppliance(
 	ctx context.Context, env *command.Env, c *client.Client, node, appliance string,
 ) (api.ImportMetadata, error) {
@@ -108,7 +109,7 @@ func readAppliance(
 		return api.ImportMetadata{}, fmt.Errorf("%s is not an OVA or OVF file; for a disk image, "+
 			"use 'sauh vm create' with import-from", appliance)
 	}
-	elsewhere, err := isElsewhere(ctx, env, c, node)
+	elsewhere, err := isRemoteNode(ctx, env, c, node)
 	if err != nil {
 		return api.ImportMetadata{}, err
 	}
@@ -127,7 +128,8 @@ func readAppliance(
 	return api.NewImportMetadata(path, m), nil
 }
 
-// check reports a guest ID or a storage that the import would be refused for.
+// check returns an error if the guest ID is taken or the storage cannot hold disks, either of which would fail the
+// import.
 func (t applianceTarget) check(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 	if g, err := c.Guest(ctx, id); err == nil {
 		return fmt.Errorf("guest %d already exists on node %s; choose another ID", id, g.Node)
@@ -143,12 +145,13 @@ func (t applianceTarget) check(ctx context.Context, c *client.Client, node strin
 	return err
 }
 
-// fitFormat drops a format that the storage cannot hold. The node does that only for disks with an image.
+// fitFormat drops a format that the storage cannot hold. The node does that only for disks that are imported from an
+// image.
 func (t *applianceTarget) fitFormat(ctx context.Context, env *command.Env, c *client.Client, node string) {
 	if t.format != "qcow2" && t.format != "vmdk" {
 		return
 	}
-	list, _ := c.Storages(ctx, node) // the creation reports what is wrong with the node
+	list, _ := c.Storages(ctx, node) // on an error, creating the guest reports it
 	i := slices.IndexFunc(list, func(s api.StorageInfo) bool { return s.Storage == t.storage })
 	if i >= 0 && (t.format == "vmdk" || pveconf.StorageTypeOf(list[i].Type).Block()) {
 		fmt.Fprintf(env.Stderr, "warning: storage %s does not support format %s; using its default format\n",

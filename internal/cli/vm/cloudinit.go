@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/pending"
 )
 
-func vmCloudInit(env noun) *cobra.Command {
+func vmCloudInit(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "cloudinit VMID [user|network|meta]", Short: "Show a guest's cloud-init configuration",
 		Long: `Without a file name, list the cloud-init options and those that changed since the guest started.

@@ -28,7 +28,7 @@ func parseEscape(text string) (key byte, ok bool) {
 	return byte(code), err == nil
 }
 
-func consoleCommand(env noun) *cobra.Command {
+func consoleCommand(env guestEnv) *cobra.Command {
 	var limit time.Duration
 	cmd := &cobra.Command{
 		Use: "console VMID", Short: "Attach to a guest's serial console (Ctrl-] to detach)", Args: command.Args("VMID"),
@@ -38,7 +38,7 @@ func consoleCommand(env noun) *cobra.Command {
 	}
 	cmd.Flags().DurationVar(&limit, "for", 0, "detach after this duration; 0 means no limit")
 	iface := "serial0"
-	if env.containers() {
+	if env.isContainer() {
 		cmd.Short, cmd.Example = "Attach to a container's console (Ctrl-] to detach)", "  sauh ct console 200"
 		cmd.Long = "The console usually asks for a login. To run commands from a script, use 'sauh ct exec'."
 	} else {
@@ -47,7 +47,7 @@ func consoleCommand(env noun) *cobra.Command {
 	escape := cmd.Flags().String("escape", "^]", "control key that detaches, such as ^O or 0x0f; 0 disables it")
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		escapeKey, ok := parseEscape(*escape)
-		if !ok && env.containers() { // pct also accepts the letter without ^
+		if !ok && env.isContainer() { // pct also accepts the letter without ^
 			escapeKey, ok = parseEscape("^" + *escape)
 		}
 		if !ok {
@@ -126,19 +126,19 @@ func forwardInput(ctx context.Context, env *command.Env, port io.Writer, escapeK
 		}
 		n, err := env.Stdin.Read(buf)
 		keys := buf[:n]
-		leave := -1
+		escapeAt := -1
 		if escapeKey != 0 {
-			leave = bytes.IndexByte(keys, escapeKey)
+			escapeAt = bytes.IndexByte(keys, escapeKey)
 		}
-		if leave >= 0 {
-			keys = keys[:leave]
+		if escapeAt >= 0 {
+			keys = keys[:escapeAt]
 		}
 		if len(keys) > 0 {
 			if _, werr := port.Write(keys); werr != nil {
-				return nil // the other direction reports the error
+				return nil // the copy of the output reports the error
 			}
 		}
-		if leave >= 0 || errors.Is(err, io.EOF) {
+		if escapeAt >= 0 || errors.Is(err, io.EOF) {
 			return nil
 		}
 		if err != nil {

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func ctCommand(env noun) *cobra.Command {
+func ctCommand(env guestEnv) *cobra.Command {
 	cmd := command.Group("ct", "Manage containers",
 		"  sauh ct create 200 nas:vztmpl/debian.tar.zst --storage nas --ip dhcp --start\n  sauh ct enter 200",
 		ctCreate(env), ctSet(env), ctMigrate(env), ctInterfaces(env), ctExec(env), ctEnter(env), ctPush(env),
@@ -23,22 +23,22 @@ func ctCommand(env noun) *cobra.Command {
 		ctMount(env), ctUnmount(env), ctTrim(env), ctFsck(env), ctDF(env))
 	status := statusCommand(env)
 	status.Aliases = []string{"show"}
-	cmd.AddCommand(env.reword(
+	cmd.AddCommand(env.adaptHelp(
 		listCommand(env), status, configCommand(env), pendingCommand(env), destroyCommand(env), consoleCommand(env),
 		startCommand(env), stopCommand(env), shutdownCommand(env), rebootCommand(env), failoverCommand(env),
-		switchCommand(env, "suspend", "Pause a container's processes", "suspended"),
+		simplePowerCommand(env, "suspend", "Pause a container's processes", "suspended"),
 		runCommand(env, "resume", "Resume a suspended container", "resumed"),
 		snapshotCommand(env), snapshotsCommand(env), rollbackCommand(env), cloneCommand(env), templateCommand(env),
 		unlockCommand(env), reattachCommand(env),
-		shortcut(diskResizeCommand(env), "resize"), shortcut(diskMoveCommand(env), "move-volume"),
+		pctAlias(diskResizeCommand(env), "resize"), pctAlias(diskMoveCommand(env), "move-volume"),
 		command.Group("disk", "Resize, move, reassign and rescan volumes", "  sauh ct disk reassign 200 mp0 201",
 			diskResizeCommand(env), diskMoveCommand(env), diskReassignCommand(env), diskRescanCommand(env)),
 	)...)
 	return cmd
 }
 
-// shortcut gives a command of the group `disk` the name that it has in pct.
-func shortcut(cmd *cobra.Command, name string) *cobra.Command {
+// pctAlias gives a command of the group `disk` the name that it has in pct.
+func pctAlias(cmd *cobra.Command, name string) *cobra.Command {
 	cmd.Example = strings.ReplaceAll(cmd.Example, "disk "+cmd.Name(), name)
 	cmd.Use = name + strings.TrimPrefix(cmd.Use, cmd.Name())
 	return cmd
@@ -65,7 +65,7 @@ func ctSettingFlags(cmd *cobra.Command) *settings {
 	return s
 }
 
-func ctSet(env noun) *cobra.Command {
+func ctSet(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set VMID", Short: "Update a container's configuration",
 		Long: `Changes that a running container cannot take are pending until its next start. List them with
@@ -80,7 +80,7 @@ Deleting a mount point keeps its volume as unused[n]. To delete the volume, dele
 	return editCommand(env, cmd, &api.GuestEdit{}, ctSettingFlags(cmd))
 }
 
-func ctMigrate(env noun) *cobra.Command {
+func ctMigrate(env guestEnv) *cobra.Command {
 	var r api.MigrateRequest
 	cmd := &cobra.Command{
 		Use: "migrate VMID", Short: "Migrate a container to another node",
@@ -108,7 +108,7 @@ type interfaceRow struct {
 	Addresses []string `json:"addresses"`
 }
 
-func ctInterfaces(env noun) *cobra.Command {
+func ctInterfaces(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "interfaces VMID", Short: "List the network interfaces and addresses of a running container",
 		Example: "  sauh ct interfaces 200", Args: command.Args("VMID"),

@@ -28,7 +28,7 @@ type containerFlags struct {
 	request                           api.CreateGuestRequest
 }
 
-func ctCreate(env noun) *cobra.Command {
+func ctCreate(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "create VMID TEMPLATE", Short: "Create a container from a template",
 		Long: `TEMPLATE is a tar archive of a root file system (plain, gz, xz or zst) or an OCI image archive. It is
@@ -57,7 +57,7 @@ Use --set onboot=1 to start the container whenever its node boots.`,
 	f.BoolVar(&o.request.Start, "start", false, "start the container after creating it")
 	f.BoolVar(&o.request.HAManaged, "ha", false, "make the container HA-managed; its volumes must be on shared storage")
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
-		if len(args) > 2 && o.prompt { // the error below would repeat the password
+		if len(args) > 2 && o.prompt { // the usual error would print the password
 			return command.UsageError(cmd, "--password takes no value: it prompts; in a script, use --password-stdin")
 		}
 		return command.Args("VMID", "TEMPLATE")(cmd, args)
@@ -71,7 +71,7 @@ Use --set onboot=1 to start the container whenever its node boots.`,
 			return err
 		}
 		r.Container = &api.ContainerSource{Storage: o.storage}
-		if r.Container.Template, err = templateOn(ctx, env, c, o.node, args[1]); err != nil {
+		if r.Container.Template, err = resolveTemplate(ctx, env, c, o.node, args[1]); err != nil {
 			return err
 		}
 		if err := o.readCredentials(env, r.Container); err != nil {
@@ -121,7 +121,7 @@ func parseGiB(text string) (float64, error) {
 	return float64(size) / float64(units.GiB), err
 }
 
-func (o *containerFlags) readCredentials(env noun, source *api.ContainerSource) (err error) {
+func (o *containerFlags) readCredentials(env guestEnv, source *api.ContainerSource) (err error) {
 	if o.sshKeys != "" {
 		if source.SSHKeys, err = command.ReadPublicKeys("--sshkeys", o.sshKeys); err != nil {
 			return err
@@ -133,8 +133,8 @@ func (o *containerFlags) readCredentials(env noun, source *api.ContainerSource) 
 	return err
 }
 
-// templateOn returns a volume unchanged, and makes the name of a file absolute.
-func templateOn(ctx context.Context, env noun, c *client.Client, node, template string) (string, error) {
+// resolveTemplate returns a volume ID or an absolute path unchanged, and makes a relative path absolute.
+func resolveTemplate(ctx context.Context, env guestEnv, c *client.Client, node, template string) (string, error) {
 	if name, _, found := strings.Cut(template, ":"); found && !strings.Contains(name, "/") || template[0] == '/' {
 		return template, nil
 	}
@@ -142,7 +142,7 @@ func templateOn(ctx context.Context, env noun, c *client.Client, node, template 
 		return "", fmt.Errorf("file %s does not exist; name a template on a storage as STORAGE:vztmpl/NAME, and list "+
 			"them with 'sauh storage content STORAGE'", template)
 	}
-	elsewhere, err := isElsewhere(ctx, env.Env, c, node)
+	elsewhere, err := isRemoteNode(ctx, env.Env, c, node)
 	if err != nil {
 		return "", err
 	}

@@ -21,19 +21,19 @@ import (
 
 // execution is one `sauh ct exec` or `sauh ct enter`.
 type execution struct {
-	env          noun
+	env          guestEnv
 	cmd          *cobra.Command
 	request      api.ExecRequest
 	tty, noStdin bool
 }
 
-func newExecution(env noun, cmd *cobra.Command) *execution {
+func newExecution(env guestEnv, cmd *cobra.Command) *execution {
 	x := &execution{env: env, cmd: cmd}
 	cmd.Flags().StringArrayVar(&x.request.Env, "env", nil, "set an environment variable as NAME=VALUE; can be repeated")
 	return x
 }
 
-func ctExec(env noun) *cobra.Command {
+func ctExec(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "exec VMID COMMAND...", Short: "Run a command in a container",
 		Long: `The command runs as root, without a shell, and its exit status becomes that of sauh. It gets a
@@ -47,7 +47,7 @@ terminal if standard input and output are terminals. Flags for sauh go before CO
 	flags.BoolVarP(&x.noStdin, "no-stdin", "n", false, "do not read standard input")
 	flags.SetInterspersed(false) // the flags after COMMAND are its own
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := flags.Parse(args[1:]); err != nil { // those between VMID and COMMAND
+		if err := flags.Parse(args[1:]); err != nil { // the flags between VMID and COMMAND
 			return cmd.FlagErrorFunc()(cmd, err)
 		}
 		if flags.Changed("help") {
@@ -61,7 +61,7 @@ terminal if standard input and output are terminals. Flags for sauh go before CO
 	return cmd
 }
 
-func ctEnter(env noun) *cobra.Command {
+func ctEnter(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "enter VMID", Short: "Open root's shell in a container", Example: "  sauh ct enter 200",
 		Long: "The shell needs no password, and no network in the container.", Args: command.Args("VMID"),
@@ -85,18 +85,18 @@ func (x *execution) run(ctx context.Context, c *client.Client, node string, id m
 	}
 	fd, interactive := output.Terminal(x.env.Stdin)
 	interactive = interactive && !x.noStdin
-	wanted := x.tty
+	useTTY := x.tty
 	if !x.cmd.Flags().Changed("tty") {
-		_, wanted = output.Terminal(x.env.Stdout)
-		wanted = wanted && interactive
+		_, useTTY = output.Terminal(x.env.Stdout)
+		useTTY = useTTY && interactive
 	}
-	if wanted {
+	if useTTY {
 		r.Terminal = terminalSize(fd)
 		if name := x.env.Getenv("TERM"); name != "" {
 			r.Env = append([]string{"TERM=" + name}, r.Env...)
 		}
 	}
-	if wanted && interactive {
+	if useTTY && interactive {
 		state, err := term.MakeRaw(fd)
 		if err != nil {
 			return fmt.Errorf("set the terminal to raw mode: %w", err)

@@ -28,8 +28,8 @@ import (
 const standardStream = "-"
 
 // permsFlag adds --perms. The returned function returns the mode, which is 0 without the flag.
-func permsFlag(cmd *cobra.Command, otherwise string) func() (fs.FileMode, error) {
-	text := cmd.Flags().String("perms", "", "permissions in octal, such as 0600 (default: "+otherwise+")")
+func permsFlag(cmd *cobra.Command, defaultHelp string) func() (fs.FileMode, error) {
+	text := cmd.Flags().String("perms", "", "permissions in octal, such as 0600 (default: "+defaultHelp+")")
 	return func() (fs.FileMode, error) {
 		if *text == "" {
 			return 0, nil
@@ -73,7 +73,7 @@ func lookUpOwner(userName, groupName string) (owner, error) {
 	return o, nil
 }
 
-func ctPush(env noun) *cobra.Command {
+func ctPush(env guestEnv) *cobra.Command {
 	var file api.ContainerFile
 	cmd := &cobra.Command{
 		Use: "push VMID FILE PATH", Short: "Copy a file into a running container",
@@ -94,7 +94,7 @@ func ctPush(env noun) *cobra.Command {
 		}
 		sent := false
 		return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
-			if sent { // some of the input may be gone
+			if sent { // a retry on the new node would miss the input that was already read
 				return fmt.Errorf("container %d has moved to node %s; copy the file again", id, node)
 			}
 			sent = true
@@ -109,7 +109,7 @@ func ctPush(env noun) *cobra.Command {
 	return cmd
 }
 
-func openToPush(env noun, name string) (io.ReadCloser, error) {
+func openToPush(env guestEnv, name string) (io.ReadCloser, error) {
 	if name == standardStream {
 		return io.NopCloser(env.Stdin), nil
 	}
@@ -120,7 +120,7 @@ func openToPush(env noun, name string) (io.ReadCloser, error) {
 	return os.Open(name)
 }
 
-func ctPull(env noun) *cobra.Command {
+func ctPull(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "pull VMID PATH FILE", Short: "Copy a file out of a running container",
 		Long: "FILE is on this host; - is standard output. If it is a directory, the file keeps its name. An\n" +
@@ -180,7 +180,7 @@ func save(name string, content io.Reader, mode fs.FileMode, to owner) error {
 	defer func() { _ = os.Remove(part) }()
 	if err := write(part, os.O_CREATE|os.O_EXCL, content); err != nil {
 		if failed := new(fs.PathError); errors.As(err, &failed) {
-			return failed.Err // the temporary name would confuse
+			return failed.Err // without the temporary name, which would confuse the user
 		}
 		return err
 	}

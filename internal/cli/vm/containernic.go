@@ -81,7 +81,7 @@ func (n *nicFlags) apply(old string, set map[string]string) error {
 			options = append(options, part.Key+"="+value)
 		}
 		if version, isAddress := strings.CutPrefix(part.Key, "ip"); isAddress && !strings.Contains(value, "/") {
-			remove("gw" + version) // only a static address has one
+			remove("gw" + version) // only a static address has a gateway
 		}
 	}
 	for _, version := range []string{"", "6"} {

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-func ctMount(env noun) *cobra.Command {
+func ctMount(env guestEnv) *cobra.Command {
 	return &cobra.Command{
 		Use: "mount VMID", Short: "Mount a container's file systems on its node",
 		Long: `Run this on the container's node. The container may be running. It is locked until 'sauh ct unmount',
@@ -27,19 +27,19 @@ and the mount also ends when the agent stops.`,
 			if err != nil {
 				return err
 			}
-			if status.Local != node { // a script would use the path here
+			if status.Local != node { // the printed path must be valid on this host
 				return fmt.Errorf("container %d is on node %s; run the command there", id, node)
 			}
 			path, err := c.MountContainer(ctx, node, id)
 			if err == nil {
-				env.Say("mounted CT %d in '%s'", id, path) // scripts take the path from these words of Proxmox VE
+				env.Say("mounted CT %d in '%s'", id, path) // Proxmox VE's wording, from which scripts parse the path
 			}
 			return err
 		}),
 	}
 }
 
-func ctUnmount(env noun) *cobra.Command {
+func ctUnmount(env guestEnv) *cobra.Command {
 	return &cobra.Command{
 		Use: "unmount VMID", Short: "Unmount a container's file systems from its node, and unlock it",
 		Example: "  sauh ct unmount 200", Args: command.Args("VMID"),
@@ -49,7 +49,7 @@ func ctUnmount(env noun) *cobra.Command {
 	}
 }
 
-func ctTrim(env noun) *cobra.Command {
+func ctTrim(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "fstrim VMID", Short: "Return the unused blocks of a container's volumes to their storages",
 		Long:    "The container may be running. Bind mounts and read-only volumes are skipped.",
@@ -62,7 +62,7 @@ func ctTrim(env noun) *cobra.Command {
 	return cmd
 }
 
-func ctFsck(env noun) *cobra.Command {
+func ctFsck(env guestEnv) *cobra.Command {
 	var r api.FsckRequest
 	cmd := &cobra.Command{
 		Use: "fsck VMID", Short: "Check and repair a file system of a stopped container",
@@ -80,7 +80,7 @@ func ctFsck(env noun) *cobra.Command {
 
 // volumeTask waits for a task, and prints its results and warnings.
 func volumeTask(
-	env noun, what string, start func(context.Context, *client.Client, model.Guest) (string, error),
+	env guestEnv, what string, start func(context.Context, *client.Client, model.Guest) (string, error),
 ) func(*cobra.Command, []string) error {
 	return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		upid, err := start(ctx, c, model.Guest{Node: node, VMID: id})
@@ -95,7 +95,7 @@ func volumeTask(
 	})
 }
 
-func ctDF(env noun) *cobra.Command {
+func ctDF(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "df VMID", Short: "Show the size and use of a container's file systems",
 		Example: "  sauh ct df 200", Args: command.Args("VMID"),

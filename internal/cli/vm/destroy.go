@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func destroyCommand(env noun) *cobra.Command {
+func destroyCommand(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "destroy VMID", Short: "Delete a stopped guest and its volumes",
 		Long: "Delete a stopped guest with its volumes, snapshots, port forwards, permissions and pool " +
@@ -21,14 +21,14 @@ func destroyCommand(env noun) *cobra.Command {
 		Example: "  sauh vm destroy 100 --purge",
 	}
 	purge := cmd.Flags().Bool("purge", false, "also remove the guest from HA, replication and backup jobs")
-	lost := cmd.Flags().Bool("destroy-unreferenced-disks", false,
+	unreferenced := cmd.Flags().Bool("destroy-unreferenced-disks", false,
 		"also delete volumes that belong to the guest but are not referenced in its configuration")
 	confirm := env.ConfirmFlag(cmd)
 	destroy := func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
 		if err := confirm(func() string { return destroyQuestion(ctx, c, id, *purge) }); err != nil {
 			return "", err
 		}
-		return c.DestroyGuest(ctx, node, id, *purge, *lost)
+		return c.DestroyGuest(ctx, node, id, *purge, *unreferenced)
 	}
 	return guestTask(env, cmd, "deletion", "deleted", destroy)
 }

@@ -19,16 +19,16 @@ import (
 )
 
 // diskCommands returns the commands that act on all disks of a guest.
-func diskCommands(env noun) []*cobra.Command {
+func diskCommands(env guestEnv) []*cobra.Command {
 	return []*cobra.Command{
 		snapshotCommand(env), snapshotsCommand(env), rollbackCommand(env), cloneCommand(env), templateCommand(env),
 		unlockCommand(env), reattachCommand(env), vmDisk(env),
 	}
 }
 
-// diskTask completes a command that starts a task on a guest and waits for it. more names the arguments after VMID,
-// which are passed to start. result completes the message "guest 100 …".
-func diskTask(env noun, cmd *cobra.Command, verb string, more []string, result func(args []string) string,
+// guestTaskWithArgs completes a command that starts a task on a guest and waits for it. more names the arguments after
+// VMID, which are passed to start. result completes the message "guest 100 …".
+func guestTaskWithArgs(env guestEnv, cmd *cobra.Command, verb string, more []string, result func(args []string) string,
 	start func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error),
 ) *cobra.Command {
 	noWait := cmd.Flags().Bool("no-wait", false, "print the task ID and return without waiting")
@@ -43,10 +43,10 @@ func diskTask(env noun, cmd *cobra.Command, verb string, more []string, result f
 				env.Say("%s", upid)
 				return nil
 			}
-			if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of %s %d", verb, env.word(), id), nil); err != nil {
+			if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of %s %d", verb, env.guestNoun(), id), nil); err != nil {
 				return err
 			}
-			env.Say("%s %d %s", env.word(), id, result(args[1:]))
+			env.Say("%s %d %s", env.guestNoun(), id, result(args[1:]))
 			return nil
 		})(cmd, args)
 	}
@@ -55,7 +55,7 @@ func diskTask(env noun, cmd *cobra.Command, verb string, more []string, result f
 
 func fixedResult(text string) func([]string) string { return func([]string) string { return text } }
 
-func snapshotCommand(env noun) *cobra.Command {
+func snapshotCommand(env guestEnv) *cobra.Command {
 	var r api.SnapshotRequest
 	cmd := &cobra.Command{
 		Use: "snapshot VMID NAME", Short: "Create a snapshot of all disks of a guest",
@@ -64,7 +64,7 @@ func snapshotCommand(env noun) *cobra.Command {
 			"from\nthat state after a rollback.",
 		Example: "  sauh vm snapshot 100 before-upgrade --vmstate\n  sauh vm rollback 100 before-upgrade",
 	}
-	if env.containers() {
+	if env.isContainer() {
 		cmd.Long = "All volumes are captured at the same point in time, and a running container keeps running. Bind\n" +
 			"mounts and the state of its processes are not included."
 		cmd.Example = strings.Replace(cmd.Example, " --vmstate", "", 1)
@@ -72,7 +72,7 @@ func snapshotCommand(env noun) *cobra.Command {
 		cmd.Flags().BoolVar(&r.Memory, "vmstate", false, "include the memory of a running guest")
 	}
 	cmd.Flags().StringVar(&r.Description, "description", "", "description")
-	return diskTask(env, cmd, "snapshot", []string{"NAME"}, func(args []string) string {
+	return guestTaskWithArgs(env, cmd, "snapshot", []string{"NAME"}, func(args []string) string {
 		return "snapshot created: " + args[0]
 	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
@@ -81,7 +81,7 @@ func snapshotCommand(env noun) *cobra.Command {
 		})
 }
 
-func snapshotsCommand(env noun) *cobra.Command {
+func snapshotsCommand(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "snapshots VMID", Short: "List or delete a guest's snapshots",
 		Example: "  sauh vm snapshots 100\n  sauh vm snapshots delete 100 before-upgrade", Args: command.Args("VMID"),
@@ -103,7 +103,7 @@ func snapshotsCommand(env noun) *cobra.Command {
 					name, s.Parent, env.FormatTime(s.Time), output.YesNo(s.Memory == 1), s.Description,
 				})
 			}
-			if env.containers() {
+			if env.isContainer() {
 				for i := range rows {
 					rows[i] = slices.Delete(rows[i], 3, 4) // MEMORY
 				}
@@ -115,7 +115,7 @@ func snapshotsCommand(env noun) *cobra.Command {
 	return cmd
 }
 
-func snapshotDeleteCommand(env noun) *cobra.Command {
+func snapshotDeleteCommand(env guestEnv) *cobra.Command {
 	force := false
 	cmd := &cobra.Command{
 		Use: "delete VMID NAME", Short: "Delete a snapshot at any position in the snapshot tree",
@@ -123,7 +123,7 @@ func snapshotDeleteCommand(env noun) *cobra.Command {
 	}
 	cmd.Flags().BoolVar(&force, "force", false,
 		"remove the snapshot from the configuration even if a storage fails to delete it")
-	return diskTask(env, cmd, "snapshot deletion", []string{"NAME"}, func(args []string) string {
+	return guestTaskWithArgs(env, cmd, "snapshot deletion", []string{"NAME"}, func(args []string) string {
 		return "snapshot " + args[0] + " removed"
 	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
@@ -131,7 +131,7 @@ func snapshotDeleteCommand(env noun) *cobra.Command {
 		})
 }
 
-func rollbackCommand(env noun) *cobra.Command {
+func rollbackCommand(env guestEnv) *cobra.Command {
 	start := false
 	cmd := &cobra.Command{
 		Use: "rollback VMID NAME", Short: "Roll back a guest to a snapshot, discarding later changes",
@@ -142,7 +142,7 @@ func rollbackCommand(env noun) *cobra.Command {
 		Example: "  sauh vm rollback 100 before-upgrade --start",
 	}
 	cmd.Flags().BoolVar(&start, "start", false, "start the guest after the rollback")
-	return diskTask(env, cmd, "rollback", []string{"NAME"}, func(args []string) string {
+	return guestTaskWithArgs(env, cmd, "rollback", []string{"NAME"}, func(args []string) string {
 		return "rolled back to snapshot " + args[0]
 	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
@@ -150,7 +150,7 @@ func rollbackCommand(env noun) *cobra.Command {
 		})
 }
 
-func cloneCommand(env noun) *cobra.Command {
+func cloneCommand(env guestEnv) *cobra.Command {
 	var r api.CloneRequest
 	cmd := &cobra.Command{
 		Use: "clone VMID NEWID", Short: "Clone a guest",
@@ -170,8 +170,8 @@ func cloneCommand(env noun) *cobra.Command {
 	f.StringVar(&r.Format, "format", "", "raw or qcow2 (default: the format of each source disk)")
 	f.StringVar(&r.Target, "target", "", "target node")
 	limit := bandwidthFlag(cmd, "storage.cfg, datacenter.cfg")
-	return diskTask(env, cmd, "clone", []string{"NEWID"}, func(args []string) string {
-		return "cloned to " + env.word() + " " + args[0]
+	return guestTaskWithArgs(env, cmd, "clone", []string{"NEWID"}, func(args []string) string {
+		return "cloned to " + env.guestNoun() + " " + args[0]
 	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
 			var err error
@@ -183,45 +183,45 @@ func cloneCommand(env noun) *cobra.Command {
 		})
 }
 
-func templateCommand(env noun) *cobra.Command {
+func templateCommand(env guestEnv) *cobra.Command {
 	disk := ""
 	cmd := &cobra.Command{
 		Use:     "template VMID",
 		Short:   "Convert a stopped guest to a template for linked clones; it cannot be started again",
 		Example: "  sauh vm template 100",
 	}
-	if !env.containers() {
+	if !env.isContainer() {
 		cmd.Flags().StringVar(&disk, "disk", "", "convert only this disk to a base image for linked clones")
 	}
-	return diskTask(env, cmd, "template", nil, fixedResult("converted to a template"), func(
+	return guestTaskWithArgs(env, cmd, "template", nil, fixedResult("converted to a template"), func(
 		ctx context.Context, c *client.Client, node string, id model.VMID, _ []string,
 	) (string, error) {
 		return c.MakeTemplate(ctx, node, id, disk)
 	})
 }
 
-func unlockCommand(env noun) *cobra.Command {
+func unlockCommand(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "unlock VMID", Short: "Clean up after an interrupted operation and unlock a guest",
 		Long: "The agent does this automatically when it is safe." +
 			env.either(" A hibernated guest loses its saved memory and\nboots normally at its next start.", ""),
 		Example: "  sauh vm unlock 100",
 	}
-	return diskTask(env, cmd, "unlock", nil, fixedResult("unlocked"), func(
+	return guestTaskWithArgs(env, cmd, "unlock", nil, fixedResult("unlocked"), func(
 		ctx context.Context, c *client.Client, node string, id model.VMID, _ []string,
 	) (string, error) {
 		return c.UnlockGuest(ctx, node, id)
 	})
 }
 
-func vmDisk(env noun) *cobra.Command {
+func vmDisk(env guestEnv) *cobra.Command {
 	return command.Group("disk", "Import, export, resize, move, reassign and rescan guest disks",
 		"  sauh vm disk resize 100 virtio0 +4G\n  sauh vm disk move 100 virtio0 --storage fast --delete",
 		diskResizeCommand(env), diskMoveCommand(env), diskReassignCommand(env), diskRescanCommand(env),
 		vmDiskImport(env), vmDiskExport(env))
 }
 
-func vmDiskImport(env noun) *cobra.Command {
+func vmDiskImport(env guestEnv) *cobra.Command {
 	var name, format string
 	cmd := &cobra.Command{
 		Use: "import VMID DISK IMAGE", Short: "Import an image as a new disk of a guest",
@@ -232,7 +232,7 @@ func vmDiskImport(env noun) *cobra.Command {
 	}
 	cmd.Flags().StringVar(&name, "storage", "", "target storage (required)")
 	cmd.Flags().StringVar(&format, "format", "", "raw or qcow2 (default: the storage's default format)")
-	return diskTask(env, cmd, "import", []string{"DISK", "IMAGE"}, func(args []string) string {
+	return guestTaskWithArgs(env, cmd, "import", []string{"DISK", "IMAGE"}, func(args []string) string {
 		return "disk " + args[0] + " imported from " + args[1]
 	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
@@ -248,7 +248,7 @@ func vmDiskImport(env noun) *cobra.Command {
 		})
 }
 
-func vmDiskExport(env noun) *cobra.Command {
+func vmDiskExport(env guestEnv) *cobra.Command {
 	var r api.ExportDiskRequest
 	cmd := &cobra.Command{
 		Use: "export VMID DISK FILE", Short: "Export a disk to a new file on the guest's node",
@@ -260,7 +260,7 @@ func vmDiskExport(env noun) *cobra.Command {
 	cmd.Flags().StringVar(&r.Format, "format", "",
 		"raw, qcow2 or vmdk (default: based on the file extension; .img is raw)")
 	cmd.Flags().StringVar(&r.Snapshot, "snapshot", "", "snapshot to export (default: the current disk content)")
-	return diskTask(env, cmd, "export", []string{"DISK", "FILE"}, func(args []string) string {
+	return guestTaskWithArgs(env, cmd, "export", []string{"DISK", "FILE"}, func(args []string) string {
 		return "disk " + args[0] + " exported to " + r.File + " on its node"
 	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (_ string, err error) {
@@ -278,7 +278,7 @@ func fileOn(ctx context.Context, env *command.Env, c *client.Client, node, file 
 	if filepath.IsAbs(file) {
 		return filepath.Clean(file), nil
 	}
-	elsewhere, err := isElsewhere(ctx, env, c, node)
+	elsewhere, err := isRemoteNode(ctx, env, c, node)
 	if err != nil {
 		return "", err
 	}
@@ -289,8 +289,8 @@ func fileOn(ctx context.Context, env *command.Env, c *client.Client, node, file 
 	return filepath.Abs(file)
 }
 
-// isElsewhere reports whether a node is not the host on which the command runs.
-func isElsewhere(ctx context.Context, env *command.Env, c *client.Client, node string) (bool, error) {
+// isRemoteNode reports whether a node is not the host on which the command runs.
+func isRemoteNode(ctx context.Context, env *command.Env, c *client.Client, node string) (bool, error) {
 	if _, remote, err := env.RemoteLogin(); err != nil || remote || node == client.LocalNode {
 		return remote, err
 	}
@@ -298,16 +298,16 @@ func isElsewhere(ctx context.Context, env *command.Env, c *client.Client, node s
 	return st.Local != node, err
 }
 
-func diskResizeCommand(env noun) *cobra.Command {
+func diskResizeCommand(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "resize VMID DISK SIZE", Short: "Grow a disk to SIZE (20G) or by SIZE (+4G), online or offline",
 		Example: "  sauh vm disk resize 100 virtio0 +4G",
 	}
-	if env.containers() {
+	if env.isContainer() {
 		cmd.Short = "Grow a volume and its file system to SIZE (20G) or by SIZE (+4G)"
 	}
 	cmd.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		// -1G
+		// pflag reads a size such as -1G as a flag
 		if flag, ok := strings.CutPrefix(err.Error(), "unknown shorthand flag: '"); ok && flag[0] >= '0' &&
 			flag[0] <= '9' {
 			return command.UsageError(cmd,
@@ -315,7 +315,7 @@ func diskResizeCommand(env noun) *cobra.Command {
 		}
 		return cmd.Root().FlagErrorFunc()(cmd, err)
 	})
-	return diskTask(env, cmd, "resizing", []string{"DISK", "SIZE"}, func(args []string) string {
+	return guestTaskWithArgs(env, cmd, "resizing", []string{"DISK", "SIZE"}, func(args []string) string {
 		return "disk resized: " + args[0]
 	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
@@ -323,7 +323,7 @@ func diskResizeCommand(env noun) *cobra.Command {
 		})
 }
 
-func diskMoveCommand(env noun) *cobra.Command {
+func diskMoveCommand(env guestEnv) *cobra.Command {
 	var r api.MoveDiskRequest
 	cmd := &cobra.Command{
 		Use: "move VMID DISK", Short: "Move a disk to another storage or convert its format",
@@ -333,7 +333,7 @@ func diskMoveCommand(env noun) *cobra.Command {
 	cmd.Flags().StringVar(&r.Format, "format", "", "raw or qcow2 (default: the current format)")
 	cmd.Flags().BoolVar(&r.Delete, "delete", false, "delete the source volume instead of keeping it as an unused disk")
 	limit := bandwidthFlag(cmd, "storage.cfg, datacenter.cfg")
-	return diskTask(env, cmd, "move", []string{"DISK"}, func(args []string) string {
+	return guestTaskWithArgs(env, cmd, "move", []string{"DISK"}, func(args []string) string {
 		return "disk " + args[0] + " moved"
 	},
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, args []string) (string, error) {
@@ -343,7 +343,7 @@ func diskMoveCommand(env noun) *cobra.Command {
 		})
 }
 
-func diskReassignCommand(env noun) *cobra.Command {
+func diskReassignCommand(env guestEnv) *cobra.Command {
 	var r api.ReassignDiskRequest
 	cmd := &cobra.Command{
 		Use: "reassign VMID DISK TARGET-VMID", Short: "Give a disk to another guest on the same node",
@@ -353,8 +353,10 @@ func diskReassignCommand(env noun) *cobra.Command {
 		Example: "  sauh vm disk reassign 100 scsi1 101 --as scsi3",
 	}
 	cmd.Flags().StringVar(&r.TargetDisk, "as", "", "key of the disk in the target guest (default: DISK)")
-	result := func(args []string) string { return "disk " + args[0] + " reassigned to " + env.word() + " " + args[1] }
-	return diskTask(env, cmd, "disk reassignment", []string{"DISK", "TARGET-VMID"}, result,
+	result := func(args []string) string {
+		return "disk " + args[0] + " reassigned to " + env.guestNoun() + " " + args[1]
+	}
+	return guestTaskWithArgs(env, cmd, "disk reassignment", []string{"DISK", "TARGET-VMID"}, result,
 		func(
 			ctx context.Context, c *client.Client, node string, id model.VMID, args []string,
 		) (upid string, err error) {
@@ -366,7 +368,7 @@ func diskReassignCommand(env noun) *cobra.Command {
 		})
 }
 
-func diskRescanCommand(env noun) *cobra.Command {
+func diskRescanCommand(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rescan VMID", Short: "Add unreferenced volumes to a guest's configuration and update disk sizes",
 		Example: "  sauh vm disk rescan 100", Args: command.Args("VMID"),

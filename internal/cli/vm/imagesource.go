@@ -74,7 +74,7 @@ func sourceFlags(cmd *cobra.Command) *command.Settings {
 	)
 }
 
-// readKey replaces the name of the key's file by its content.
+// readKey replaces the file name in settings["key"] with the file's content, in base64.
 func readKey(settings map[string]string) error {
 	path, ok := settings["key"]
 	if !ok {

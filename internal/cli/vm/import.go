@@ -177,7 +177,8 @@ func (im *pveImport) listTargets(ctx context.Context) error {
 	return nil
 }
 
-// report prints what becomes of each guest, and counts those that cannot be imported.
+// report prints for each guest whether it can be imported and what it would lose, and counts those that cannot be
+// imported.
 func (im *pveImport) report(ctx context.Context, guests []*pveimport.Guest) (blocked int, err error) {
 	if err := im.listTargets(ctx); err != nil {
 		return 0, err
@@ -197,7 +198,8 @@ func (im *pveImport) report(ctx context.Context, guests []*pveimport.Guest) (blo
 	return blocked, nil
 }
 
-// check adds the node's findings to the guest.
+// check has the target node validate the guest, and adds the problems, the losses (settings that the import would drop)
+// and the notes to g.
 func (im *pveImport) check(ctx context.Context, g *pveimport.Guest) error {
 	im.tree.cluster.Annotate(g)
 	if err := im.keepSettings(ctx, g); err != nil {
@@ -214,7 +216,8 @@ func (im *pveImport) check(ctx context.Context, g *pveimport.Guest) error {
 	}
 	collides := len(g.Problems) > 0
 	for _, problem := range check.Problems {
-		if !collides || !strings.Contains(problem, "is also attached as") { // which is the same collision
+		// skip the node's report of the same volume collision
+		if !collides || !strings.Contains(problem, "is also attached as") {
 			g.Problems = append(g.Problems, problem+im.remedy(g, problem))
 		}
 	}
@@ -250,7 +253,7 @@ func (im *pveImport) print(g *pveimport.Guest) {
 
 var absentStorage = regexp.MustCompile(`storage '([^']+)' does not exist$`)
 
-// remedy says what to do about a missing storage or volume, by what it was in the old cluster.
+// remedy says what to do about a missing storage or volume, depending on its type in the Proxmox VE cluster.
 func (im *pveImport) remedy(g *pveimport.Guest, problem string) string {
 	for _, move := range g.Moves {
 		absent := strings.Contains(problem, " does not exist") || strings.Contains(problem, "'rootdir'")
@@ -301,7 +304,8 @@ func storageRemedy(name string, storages []pveconf.Section) string {
 	}
 	s := storages[i]
 	dir, _ := s.Get("path")
-	if shared, _ := s.Get("shared"); s.Type == "lvm" && shared != "" && shared != "0" { // which this version refuses
+	// Sauh does not support shared LVM
+	if shared, _ := s.Get("shared"); s.Type == "lvm" && shared != "" && shared != "0" {
 		s.Type = "shared lvm"
 	}
 	switch s.Type {

@@ -14,7 +14,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveimport"
 )
 
-// keepSettings turns the losses that --with-settings avoids into notes, and drops the other settings.
+// keepSettings selects the cluster settings of a guest (pool, firewall rules, replication jobs, HA resource) to import.
+// With --with-settings, it moves them from g.Losses, the list of what the import drops, to the notes. Otherwise it
+// selects none.
 func (im *pveImport) keepSettings(ctx context.Context, g *pveimport.Guest) error {
 	if !im.withSettings {
 		g.Settings = nil

@@ -29,7 +29,7 @@ type pveTree struct {
 }
 
 var (
-	// guestPath is where guests' files are: below nodes/NODE, or without that.
+	// guestPath matches the path of a guest's configuration file, with or without nodes/NODE.
 	guestPath = regexp.MustCompile(`^(.*?)(?:/nodes/([^/]+)|/local)?/(qemu-server|lxc)/(\d+)\.conf$`)
 	guestFile = regexp.MustCompile(`^\d+\.conf$`)
 	// followedLink matches the symbolic links to directories that can lead to guests. Others could lead anywhere.
@@ -39,7 +39,8 @@ var (
 // maxPVEFile is the size limit of files in /etc/pve.
 const maxPVEFile = 1 << 20
 
-// readPVE finds the guests below dir. A damaged file is a problem of its guest, or a warning.
+// readPVE finds the guests below dir. A damaged guest configuration is recorded as a problem of that guest, and any
+// other damaged file as a warning.
 func readPVE(dir string) (*pveTree, error) {
 	top, err := filepath.Abs(dir)
 	if err != nil {
@@ -49,7 +50,8 @@ func readPVE(dir string) (*pveTree, error) {
 		return nil, err
 	}
 	t := &pveTree{cluster: pveimport.Cluster{}, visited: map[string]bool{}}
-	for dirs := []string{top}; len(dirs) > 0; dirs = dirs[1:] { // links come last, so that real paths name the nodes
+	// links come last, so that node names come from real paths
+	for dirs := []string{top}; len(dirs) > 0; dirs = dirs[1:] {
 		dirs = append(dirs, t.walk(dirs[0], dirs[0] == top)...)
 	}
 	if len(t.guests) == 0 {
@@ -148,7 +150,7 @@ func (t *pveTree) add(path, root, node string, container bool) {
 	case i < 0:
 		t.guests = append(t.guests, g)
 	case bytes.Equal(t.guests[i].File, text) && (t.guests[i].Node == "" || node == ""):
-		// scp follows the links of /etc/pve
+		// the same file twice, because scp follows the symbolic links of /etc/pve
 		t.guests[i].Node = cmp.Or(t.guests[i].Node, node)
 	default:
 		t.guests[i].Problems = append(t.guests[i].Problems,

@@ -27,8 +27,8 @@ type launchOptions struct {
 	wait                time.Duration
 }
 
-// launched is the result of `sauh launch`.
-type launched struct {
+// launchResult is the result of `sauh launch`.
+type launchResult struct {
 	api.Launched
 	// Login is the command that logs in.
 	Login string `json:"login,omitempty"`
@@ -76,7 +76,7 @@ func launchCommand(env *command.Env) *cobra.Command {
 		if keys != "" {
 			params.Set("ssh-public-keys", keys)
 		}
-		var result launched
+		var result launchResult
 		if result.Launched, err = c.Launch(ctx, params); err != nil {
 			return err
 		}
@@ -196,7 +196,7 @@ func followLaunch(ctx context.Context, env *command.Env, c *client.Client, upid 
 	return login, err
 }
 
-func (l launched) print(w io.Writer, name string) {
+func (l launchResult) print(w io.Writer, name string) {
 	fmt.Fprintln(w, output.Escape(fmt.Sprintf("%s is guest %s on node %s", name, l.VMID, l.Node)))
 	if l.Password != "" {
 		fmt.Fprintln(w, output.Escape(fmt.Sprintf("password of %s (shown only now): %s", l.User, l.Password)))

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 )
 
-// agentTimeout keeps a forwarded agent whose connection is gone from holding up a launch.
+// agentTimeout keeps a forwarded SSH agent whose connection is gone from holding up a launch.
 const agentTimeout = 2 * time.Second
 
 // foundKeys are distinct public keys, and where they were found.

@@ -19,7 +19,7 @@ import (
 // cancelTimeout is how long a cancelled migration may take to roll back.
 const cancelTimeout = time.Minute
 
-func vmMigrate(env noun) *cobra.Command {
+func vmMigrate(env guestEnv) *cobra.Command {
 	var r api.MigrateRequest
 	cmd := &cobra.Command{
 		Use: "migrate VMID", Short: "Migrate a guest to another node",
@@ -39,7 +39,7 @@ up to 500 ms. If the guest needs a longer pause, --convergence selects the strat
 }
 
 // migrationCommand completes a command that migrates a guest. r holds its other flags once applyFlags has been called.
-func migrationCommand(env noun, cmd *cobra.Command, r *api.MigrateRequest, applyFlags func()) *cobra.Command {
+func migrationCommand(env guestEnv, cmd *cobra.Command, r *api.MigrateRequest, applyFlags func()) *cobra.Command {
 	cmd.Args = command.ArgsWithTarget("VMID")
 	cmd.Flags().StringVar(&r.Target, "to", "", "target node (required without --check)")
 	check := cmd.Flags().Bool("check", false, "only report which nodes can take the guest, and why the others cannot")
@@ -49,7 +49,7 @@ func migrationCommand(env noun, cmd *cobra.Command, r *api.MigrateRequest, apply
 			return command.UsageError(cmd, "%s needs --to NODE", cmd.CommandPath())
 		}
 		if r.Target == node {
-			return fmt.Errorf("%s %d is already on node %s", env.word(), id, node)
+			return fmt.Errorf("%s %d is already on node %s", env.guestNoun(), id, node)
 		}
 		applyFlags()
 		if *check {
@@ -61,7 +61,7 @@ func migrationCommand(env noun, cmd *cobra.Command, r *api.MigrateRequest, apply
 			}
 			return checkMigration(ctx, c, out, node, id, *r)
 		}
-		upid, err := begin(ctx, c, node, id, *r)
+		upid, err := beginMigration(ctx, c, node, id, *r)
 		if err != nil {
 			return err
 		}
@@ -76,14 +76,15 @@ func migrationCommand(env noun, cmd *cobra.Command, r *api.MigrateRequest, apply
 }
 
 // beginTimeout is how long the source may take to accept a migration. It exceeds the 30 s after which the local agent
-// reports the source as unresponsive.
+// (the per-node daemon) reports the source as unresponsive.
 const beginTimeout = 35 * time.Second
 
-// begin starts the task. Ctrl-C waits until the task ID is known, because cancelling requires it.
-func begin(ctx context.Context, c *client.Client, node string, id model.VMID, r api.MigrateRequest) (string, error) {
-	late, stop := context.WithTimeout(context.WithoutCancel(ctx), beginTimeout)
+// beginMigration starts the migration task. It ignores Ctrl-C until the task ID is known, because cancelling requires
+// that ID.
+func beginMigration(ctx context.Context, c *client.Client, node string, id model.VMID, r api.MigrateRequest) (string, error) {
+	detachedCtx, stop := context.WithTimeout(context.WithoutCancel(ctx), beginTimeout)
 	defer stop()
-	return c.Migrate(late, node, id, r)
+	return c.Migrate(detachedCtx, node, id, r)
 }
 
 // bandwidthFlag adds --bwlimit. The returned function returns the limit in KiB/s, 0 without the flag, or api.NoLimit.
@@ -134,7 +135,7 @@ func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 
 // migration is a migration that the command follows.
 type migration struct {
-	env      noun
+	env      guestEnv
 	c        *client.Client
 	id       model.VMID
 	from, to string
@@ -145,18 +146,18 @@ type migration struct {
 // follow waits for the migration to finish, and cancels it if ctx is done first.
 func (mv *migration) follow(ctx context.Context) error {
 	defer mv.progress.end()
-	what := fmt.Sprintf("migration of %s %d to node %s", mv.env.word(), mv.id, mv.to)
+	what := fmt.Sprintf("migration of %s %d to node %s", mv.env.guestNoun(), mv.id, mv.to)
 	err := mv.env.WaitTask(ctx, mv.c, mv.upid, what, mv.progress.show)
 	if ctx.Err() == nil {
 		return err
 	}
-	late, stop := context.WithTimeout(context.WithoutCancel(ctx), cancelTimeout)
+	detachedCtx, stop := context.WithTimeout(context.WithoutCancel(ctx), cancelTimeout)
 	defer stop()
 	mv.progress.end()
-	if err := mv.c.CancelTask(late, mv.upid); err != nil {
+	if err := mv.c.CancelTask(detachedCtx, mv.upid); err != nil {
 		return fmt.Errorf("cancel the %s: %w", what, err)
 	}
-	err = mv.c.WaitTask(late, mv.upid, nil, mv.progress.show)
+	err = mv.c.WaitTask(detachedCtx, mv.upid, nil, mv.progress.show)
 	mv.progress.end()
 	var ended *client.TaskError
 	switch {
@@ -179,11 +180,11 @@ func (mv *migration) report(out *command.Printer) error {
 	}
 	return out.Print(result, func(w io.Writer) {
 		if p.TotalMS == 0 {
-			fmt.Fprintf(w, "%s %d migrated from node %s to node %s\n", mv.env.word(), mv.id, mv.from, mv.to)
+			fmt.Fprintf(w, "%s %d migrated from node %s to node %s\n", mv.env.guestNoun(), mv.id, mv.from, mv.to)
 			return
 		}
 		fmt.Fprintf(w, "%s %d migrated from node %s to node %s in %s, downtime %s\n",
-			mv.env.word(), mv.id, mv.from, mv.to,
+			mv.env.guestNoun(), mv.id, mv.from, mv.to,
 			output.Milliseconds(p.TotalMS), output.Milliseconds(p.DowntimeMS))
 	})
 }

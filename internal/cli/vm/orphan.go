@@ -52,7 +52,8 @@ func orphanList(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-// selectOrphans returns the orphaned guests with the IDs in args, or all of those that the node from owned.
+// selectOrphans returns the orphaned guests (those of removed nodes) with the IDs in args, or else all that belonged to
+// the node named by from.
 func selectOrphans(
 	ctx context.Context, cmd *cobra.Command, c *client.Client, args []string, from string,
 ) ([]api.OrphanedGuest, error) {
@@ -84,7 +85,7 @@ func selectOrphans(
 	return out, nil
 }
 
-// eachOrphan continues after a failure, so that one guest does not hold up the others.
+// eachOrphan calls do for each guest. It continues after a failure, so that one guest does not hold up the others.
 func eachOrphan(
 	ctx context.Context, env *command.Env, guests []api.OrphanedGuest, do func(api.OrphanedGuest) error,
 ) error {

@@ -16,17 +16,17 @@ import (
 )
 
 // vmPower returns the commands that change a guest's power state.
-func vmPower(env noun) []*cobra.Command {
+func vmPower(env guestEnv) []*cobra.Command {
 	return []*cobra.Command{
 		startCommand(env), stopCommand(env), shutdownCommand(env), rebootCommand(env),
-		switchCommand(env, "reset", "Reset a guest; unwritten data is lost", "reset"),
+		simplePowerCommand(env, "reset", "Reset a guest; unwritten data is lost", "reset"),
 		vmSuspend(env),
 		runCommand(env, "resume", "Resume a suspended guest", "resumed"),
 		vmSendKey(env), vmScreenshot(env), vmMonitor(env), vmShowCmd(env), failoverCommand(env), vmOrphan(env.Env),
 	}
 }
 
-func failoverCommand(env noun) *cobra.Command {
+func failoverCommand(env guestEnv) *cobra.Command {
 	r, to := api.FailoverRequest{}, ""
 	cmd := &cobra.Command{
 		Use: "failover VMID", Short: "Recover a guest from a failed node", Args: command.Args("VMID"),
@@ -60,7 +60,7 @@ the configuration moves. With --accept-loss it moves even if the target lacks vo
 		if err != nil {
 			return err
 		}
-		if err := env.WaitTask(ctx, c, upid, "failover of "+env.word()+" "+args[0], nil); err != nil {
+		if err := env.WaitTask(ctx, c, upid, "failover of "+env.guestNoun()+" "+args[0], nil); err != nil {
 			return err
 		}
 		lines, err := c.TaskLog(ctx, upid, 1, 0)
@@ -75,7 +75,7 @@ the configuration moves. With --accept-loss it moves even if the target lacks vo
 }
 
 // powerCommand completes a command that changes a guest's power state; r holds its flags.
-func powerCommand(env noun, cmd *cobra.Command, verb, result string, r *api.PowerRequest) *cobra.Command {
+func powerCommand(env guestEnv, cmd *cobra.Command, verb, result string, r *api.PowerRequest) *cobra.Command {
 	if verb != "reboot" {
 		cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
 	}
@@ -86,22 +86,23 @@ func powerCommand(env noun, cmd *cobra.Command, verb, result string, r *api.Powe
 	})
 }
 
-func switchCommand(env noun, verb, short, result string) *cobra.Command {
+func simplePowerCommand(env guestEnv, verb, short, result string) *cobra.Command {
 	return powerCommand(env, &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"},
 		verb, result, &api.PowerRequest{})
 }
 
-func startCommand(env noun) *cobra.Command {
+func startCommand(env guestEnv) *cobra.Command {
 	return runCommand(env, "start", "Start a guest", "started")
 }
 
-// runCommand returns a command after which a guest should be running. HA may still have to place an HA-managed guest.
-func runCommand(env noun, verb, short, result string) *cobra.Command {
+// runCommand returns a command, such as start or resume, after which a guest should be running. If HA has yet to start
+// an HA-managed guest, its message says so.
+func runCommand(env guestEnv, verb, short, result string) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{Use: verb + " VMID", Short: short, Example: "  sauh vm " + verb + " 100"}
 	cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
 	var state func() string
-	return diskTask(env, cmd, verb, nil, func([]string) string { return state() },
+	return guestTaskWithArgs(env, cmd, verb, nil, func([]string) string { return state() },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 			state = func() string {
 				if st, err := c.GuestStatus(ctx, node, id); err == nil && st.HA.Managed == 1 && st.Status == "stopped" {
@@ -114,44 +115,44 @@ func runCommand(env noun, verb, short, result string) *cobra.Command {
 		})
 }
 
-func stopCommand(env noun) *cobra.Command {
+func stopCommand(env guestEnv) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{
 		Use: "stop VMID", Short: "Stop a guest immediately, like a power loss",
 		Example: "  sauh vm stop 100\n  sauh vm stop 100 --overrule-shutdown",
 	}
-	if !env.containers() {
+	if !env.isContainer() {
 		cmd.Flags().DurationVar(&r.Timeout, "timeout", 0, "time to wait for QEMU to exit before killing it")
 	}
 	cmd.Flags().BoolVar(&r.Overrule, "overrule-shutdown", false, "abort a running shutdown of the guest first")
 	return powerCommand(env, cmd, "stop", "stopped", r)
 }
 
-func shutdownCommand(env noun) *cobra.Command {
+func shutdownCommand(env guestEnv) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{
 		Use: "shutdown VMID", Example: "  sauh vm shutdown 100 --timeout 2m --force",
 		Short: env.either("Shut down a guest through its guest agent or ACPI", "Shut down a container cleanly"),
 	}
-	shutdownTime(cmd, r)
+	shutdownTimeoutFlag(cmd, r)
 	cmd.Flags().BoolVar(&r.Force, "force", false, "stop the guest when the timeout expires")
 	return powerCommand(env, cmd, "shutdown", "shut down", r)
 }
 
-func shutdownTime(cmd *cobra.Command, r *api.PowerRequest) {
+func shutdownTimeoutFlag(cmd *cobra.Command, r *api.PowerRequest) {
 	cmd.Flags().DurationVar(&r.Timeout, "timeout", 0, "shutdown timeout (default: from the startup option, or 1m)")
 }
 
-func rebootCommand(env noun) *cobra.Command {
+func rebootCommand(env guestEnv) *cobra.Command {
 	r := &api.PowerRequest{}
 	cmd := &cobra.Command{
 		Use: "reboot VMID", Short: "Reboot a guest and apply pending changes", Example: "  sauh vm reboot 100",
 	}
-	shutdownTime(cmd, r)
+	shutdownTimeoutFlag(cmd, r)
 	return powerCommand(env, cmd, "reboot", "rebooted", r)
 }
 
-func vmSuspend(env noun) *cobra.Command {
+func vmSuspend(env guestEnv) *cobra.Command {
 	r, toDisk, where := api.PowerRequest{}, false, ""
 	cmd := &cobra.Command{
 		Use: "suspend VMID", Short: "Suspend or hibernate a guest",
@@ -173,7 +174,7 @@ func vmSuspend(env noun) *cobra.Command {
 	})
 }
 
-func vmSendKey(env noun) *cobra.Command {
+func vmSendKey(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "sendkey VMID KEY...", Short: "Send keys to a guest",
 		Long: "KEY is a key name such as a, ret, esc, f2 or spc. Join names with '-' to press keys together.\n" +
@@ -194,7 +195,7 @@ func vmSendKey(env noun) *cobra.Command {
 	return cmd
 }
 
-func vmScreenshot(env noun) *cobra.Command {
+func vmScreenshot(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "screendump VMID [FILE]", Aliases: []string{"screenshot"}, Short: "Take a screenshot of a guest's display",
 		Long: "The screenshot is a PNG image. Without FILE, it is written to standard output, which must not be a\n" +
@@ -225,7 +226,7 @@ func vmScreenshot(env noun) *cobra.Command {
 	return cmd
 }
 
-func vmMonitor(env noun) *cobra.Command {
+func vmMonitor(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "monitor VMID COMMAND...", Short: "Run a QEMU monitor command",
 		Long: "Use this command for troubleshooting, for example with 'info status', 'info block' or 'help'.\n" +

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func reattachCommand(env noun) *cobra.Command {
+func reattachCommand(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "reattach VMID", Short: "Attach what a recovery left behind",
 		Long: `A guest is recovered without the CDs, unused volumes, pending disks and saved memory that only its

@@ -21,7 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/schema"
 )
 
-func vmSet(env noun) *cobra.Command {
+func vmSet(env guestEnv) *cobra.Command {
 	e := &api.GuestEdit{}
 	cmd := &cobra.Command{
 		Use: "set VMID", Short: "Update a guest's configuration",
@@ -41,7 +41,7 @@ Deleting a disk keeps its volume as unused[n]. To delete the volume, delete that
 }
 
 // editCommand completes a command that changes a guest's configuration; e holds its other flags.
-func editCommand(env noun, cmd *cobra.Command, e *api.GuestEdit, keys *settings) *cobra.Command {
+func editCommand(env guestEnv, cmd *cobra.Command, e *api.GuestEdit, keys *settings) *cobra.Command {
 	cmd.Args = command.Args("VMID")
 	cmd.Flags().StringSliceVar(&e.Delete, "delete", nil, "options to delete")
 	cmd.Flags().StringSliceVar(&e.Revert, "revert", nil, "options whose pending changes to discard")
@@ -61,12 +61,12 @@ func editCommand(env noun, cmd *cobra.Command, e *api.GuestEdit, keys *settings)
 		if e.Digest != "" && errors.Is(err, model.ErrConflict) {
 			return fmt.Errorf("nothing was changed: the configuration of %s %d no longer matches digest %s; "+
 				"see '%s config %d --output json'",
-				env.word(), id, e.Digest, env.kind.Command(), id)
+				env.guestNoun(), id, e.Digest, env.kind.Command(), id)
 		}
 		if err != nil {
 			return explainUnknownKeys(env, cmd, err)
 		}
-		env.Say("%s %d updated%s", env.word(), id, pendingHint(ctx, c, node, id, e.Edit))
+		env.Say("%s %d updated%s", env.guestNoun(), id, pendingHint(ctx, c, node, id, e.Edit))
 		return nil
 	})
 	return cmd
@@ -120,7 +120,7 @@ func pendingHint(ctx context.Context, c *client.Client, node string, id model.VM
 		strings.Join(later, ", ")
 }
 
-func pendingCommand(env noun) *cobra.Command {
+func pendingCommand(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "pending VMID", Short: "Show a guest's pending configuration changes",
 		Example: "  sauh vm pending 100\n  sauh vm set 100 --revert memory", Args: command.Args("VMID"),
@@ -133,7 +133,7 @@ func pendingCommand(env noun) *cobra.Command {
 		}
 		rows = slices.DeleteFunc(rows, func(r pending.Row) bool { return !r.IsPending() })
 		return out.Print(pendingJSON(rows), func(w io.Writer) {
-			printPending(w, rows, "CURRENT", fmt.Sprintf("%s %d has no pending changes", env.word(), id))
+			printPending(w, rows, "CURRENT", fmt.Sprintf("%s %d has no pending changes", env.guestNoun(), id))
 		})
 	})
 	return cmd
@@ -157,13 +157,13 @@ func pendingJSON(rows []pending.Row) []pendingKey {
 	return out
 }
 
-// printPending prints rows, with now as the heading of the current values. If there are no rows, it prints none.
-func printPending(w io.Writer, rows []pending.Row, now, none string) {
+// printPending prints rows, with currentHeading above the current values. If there are no rows, it prints emptyText.
+func printPending(w io.Writer, rows []pending.Row, currentHeading, emptyText string) {
 	if len(rows) == 0 {
-		fmt.Fprintln(w, none)
+		fmt.Fprintln(w, emptyText)
 		return
 	}
-	lines := [][]string{{"KEY", now, "PENDING"}}
+	lines := [][]string{{"KEY", currentHeading, "PENDING"}}
 	for _, r := range rows {
 		next := r.Pending
 		switch {
@@ -181,12 +181,12 @@ func printPending(w io.Writer, rows []pending.Row, now, none string) {
 }
 
 // explainUnknownKeys rewrites an error about unknown guest options. Other errors are returned unchanged.
-func explainUnknownKeys(env noun, cmd *cobra.Command, err error) error {
+func explainUnknownKeys(env guestEnv, cmd *cobra.Command, err error) error {
 	names := command.RejectedParams(err, command.ReasonUndefined)
 	if len(names) == 0 {
 		return err
 	}
 	path := command.PathSegments("/nodes/{node}/" + env.kind.Type() + "/{vmid}/config")
 	suggestions := command.SimilarParams(schema.Load().Find(http.MethodPut, path), names[0], "")
-	return command.UsageError(cmd, "unknown %s option '%s'%s", env.word(), names[0], command.Suggest(suggestions))
+	return command.UsageError(cmd, "unknown %s option '%s'%s", env.guestNoun(), names[0], command.Suggest(suggestions))
 }

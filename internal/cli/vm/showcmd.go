@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func vmShowCmd(env noun) *cobra.Command {
+func vmShowCmd(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "showcmd VMID", Short: "Show the QEMU command line of a guest", Args: command.Args("VMID"),
 		Long: "The command line is generated from the current configuration, without pending changes. It is for\n" +

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func vmSPICE(env noun) *cobra.Command {
+func vmSPICE(env guestEnv) *cobra.Command {
 	var proxy string
 	cmd := &cobra.Command{
 		Use: "spice VMID [FILE]", Short: "Create a connection file for a guest's SPICE display",

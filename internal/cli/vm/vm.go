@@ -27,11 +27,11 @@ import (
 func Commands(env *command.Env) []*cobra.Command {
 	return []*cobra.Command{
 		launchCommand(env),
-		vmCommand(noun{env, model.VM}), ctCommand(noun{env, model.CT}), imageCommand(env), importCommand(env),
+		vmCommand(guestEnv{env, model.VM}), ctCommand(guestEnv{env, model.CT}), imageCommand(env), importCommand(env),
 	}
 }
 
-func vmCommand(env noun) *cobra.Command {
+func vmCommand(env guestEnv) *cobra.Command {
 	cmd := command.Group("vm", "Manage virtual machines",
 		"  sauh vm create 100 --memory 512 --virtio0 nas:1 --start\n  sauh vm migrate 100 --to n2 --online",
 		vmCreate(env), vmImport(env), statusCommand(env), listCommand(env), destroyCommand(env),
@@ -53,9 +53,9 @@ type taskRun func(ctx context.Context, c *client.Client, node string, id model.V
 
 // guestTask completes a command that starts a task on a guest's node and waits for it. result completes the message
 // "guest 100 …".
-func guestTask(env noun, cmd *cobra.Command, verb, result string, start taskRun) *cobra.Command {
+func guestTask(env guestEnv, cmd *cobra.Command, verb, result string, start taskRun) *cobra.Command {
 	where := ""
-	return diskTask(env, cmd, verb, nil, func([]string) string { return result + " on node " + where },
+	return guestTaskWithArgs(env, cmd, verb, nil, func([]string) string { return result + " on node " + where },
 		func(ctx context.Context, c *client.Client, node string, id model.VMID, _ []string) (string, error) {
 			where = node
 			return start(ctx, c, node, id)
@@ -67,7 +67,7 @@ type settings struct {
 	cmd  *cobra.Command
 	keys []string
 	set  *[]string
-	// sshKeys is a file; the configuration has its text.
+	// sshKeys is the name of a file, whose content goes into the configuration.
 	sshKeys string
 	// nic has the flags for parts of a container's net0. It is nil for a virtual machine.
 	nic *nicFlags
@@ -144,7 +144,7 @@ func (s *settings) read() (map[string]string, error) {
 	return out, nil
 }
 
-func vmCreate(env noun) *cobra.Command {
+func vmCreate(env guestEnv) *cobra.Command {
 	var start, ha bool
 	cmd := &cobra.Command{
 		Use: "create VMID", Short: "Create a guest",
@@ -177,24 +177,24 @@ func vmCreate(env noun) *cobra.Command {
 
 // createGuest sends the request and waits for its task. task and verb name the operation in messages.
 func createGuest(
-	ctx context.Context, env noun, c *client.Client, node string, r api.CreateGuestRequest, task, verb string,
+	ctx context.Context, env guestEnv, c *client.Client, node string, r api.CreateGuestRequest, task, verb string,
 ) error {
 	upid, err := c.For(env.kind).CreateGuest(ctx, node, r)
 	if err != nil {
 		return err
 	}
-	if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of %s %d", task, env.word(), r.VMID), nil); err != nil {
+	if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of %s %d", task, env.guestNoun(), r.VMID), nil); err != nil {
 		return err
 	}
 	where, err := client.TaskNode(upid)
 	if err != nil {
 		return err
 	}
-	env.Say("%s %d %s on node %s", env.word(), r.VMID, verb, where)
+	env.Say("%s %d %s on node %s", env.guestNoun(), r.VMID, verb, where)
 	return nil
 }
 
-func configCommand(env noun) *cobra.Command {
+func configCommand(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "config VMID", Short: "Show a guest's configuration", Example: "  sauh vm config 100",
 		Args: command.Args("VMID"),
@@ -233,7 +233,7 @@ func configCommand(env noun) *cobra.Command {
 	return cmd
 }
 
-func statusCommand(env noun) *cobra.Command {
+func statusCommand(env guestEnv) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status VMID", Short: "Show a guest's status", Example: "  sauh vm status 100", Args: command.Args("VMID"),
 	}
@@ -275,7 +275,7 @@ func statusCommand(env noun) *cobra.Command {
 	return cmd
 }
 
-func listCommand(env noun) *cobra.Command {
+func listCommand(env guestEnv) *cobra.Command {
 	var node string
 	cmd := &cobra.Command{
 		Use: "list", Short: env.either("List virtual machines", "List containers"), Example: "  sauh vm list --node n2",
@@ -328,8 +328,8 @@ func checkNode(ctx context.Context, c *client.Client, name string) error {
 	return nil
 }
 
-// displayStatus returns a guest's status, and adds whether the guard has frozen it, or whether a container is paused or
-// has a disk fault.
+// displayStatus returns a guest's status, and adds whether the guard (the node's self-fencing daemon) has frozen it, or
+// whether a container is paused or has a disk fault.
 func displayStatus(kind model.GuestKind, status, detail string, frozen bool) string {
 	if frozen {
 		return status + " (frozen)"

@@ -89,7 +89,7 @@ func (a *File) global(f *fields) {
 	p.Keyboard = layouts[f.choice("global.keyboard", append([]string{"en-us"}, others...)...)]
 	a.RebootOnError = f.flag("global.reboot-on-error")
 	a.PowerOff = f.choice("global.reboot-mode", "reboot", "power-off") == "power-off"
-	// Proxmox VE requires these two, so they cannot be refused.
+	// Proxmox VE requires these two fields, so they are accepted with a notice.
 	if f.text("global.country") != "" {
 		a.Notices = append(a.Notices, "global.country has no effect: updates come from deb.debian.org")
 	}
@@ -149,7 +149,7 @@ func (a *File) diskSetup(f *fields) {
 	if a.disks.empty() && f.has("disk-setup.filter-match") {
 		a.Notices = append(a.Notices, "disk-setup.filter-match has no effect without a filter")
 	}
-	a.disks.all = f.choice("disk-setup.filter-match", "any", "all") == "all"
+	a.disks.matchAll = f.choice("disk-setup.filter-match", "any", "all") == "all"
 	switch list := f.list("disk-setup.disk-list"); {
 	case len(list) == 1 && list[0] != "" && a.disks.empty():
 		a.disk = strings.TrimPrefix(list[0], "/dev/")

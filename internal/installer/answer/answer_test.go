@@ -54,7 +54,7 @@ filter.ID_NET_NAME = "eno[!2]"`
 var join = fmt.Sprintf("join = %q\npassword = %q\nfingerprint = %q", installertest.Member, installertest.Password,
 	strings.ToLower(installertest.Fingerprint))
 
-// edited replaces pairs of texts in the valid file.
+// edited returns the valid file with the given old, new pairs replaced.
 func edited(t *testing.T, pairs ...string) string {
 	text := valid
 	for i := 0; i < len(pairs); i += 2 {

@@ -71,7 +71,8 @@ func decode(data []byte) (*fields, error) {
 
 func (f *fields) flatten(prefix string, table map[string]any) {
 	for key, value := range table {
-		if !strings.HasSuffix(prefix, ".filter.") { // older files have root_password, but udev's names keep theirs
+		// older files spell root_password; udev properties keep their underscores
+		if !strings.HasSuffix(prefix, ".filter.") {
 			key = strings.ReplaceAll(key, "_", "-")
 		}
 		if inner, ok := value.(map[string]any); ok {
@@ -86,7 +87,8 @@ func (f *fields) flatten(prefix string, table map[string]any) {
 }
 
 func (f *fields) check(name string, err error) {
-	if invalid := new(model.InvalidError); errors.As(err, &invalid) { // the error names the field differently
+	// drop its parameter name, which is not the field's
+	if invalid := new(model.InvalidError); errors.As(err, &invalid) {
 		err = errors.New(invalid.Msg)
 	}
 	if f.err == nil && err != nil {
@@ -101,7 +103,7 @@ func (f *fields) has(name string) bool {
 	return ok
 }
 
-// take returns the zero value for a missing field.
+// take removes a field and returns its value, or the zero value if it is missing. kind describes T for the error.
 func (f *fields) take[T any](name, kind string) T {
 	value, ok := f.values[name].(T)
 	if !ok && f.has(name) {
@@ -135,7 +137,7 @@ func (f *fields) set(name string, setter func(string) error) {
 	f.check(name, setter(f.text(name)))
 }
 
-// choice returns the first of the choices for a missing field.
+// choice returns a field that must be one of choices. The default is the first.
 func (f *fields) choice(name string, choices ...string) string {
 	value := cmp.Or(f.text(name), choices[0])
 	if !slices.Contains(choices, value) {
@@ -144,7 +146,7 @@ func (f *fields) choice(name string, choices ...string) string {
 	return value
 }
 
-// refuse fails for those of the fields that are set.
+// refuse records the error why for each named field that is set and has not been read.
 func (f *fields) refuse(why string, names ...string) {
 	for _, name := range names {
 		if f.has(name) {
@@ -161,7 +163,8 @@ func (f *fields) below(prefix string) []string {
 	})
 }
 
-// finish prefers an unknown field to other errors: a misspelled one is also reported as missing.
+// finish returns the file's error. It prefers an unknown field to other errors, because a misspelled field is also
+// reported as missing.
 func (f *fields) finish() error {
 	if unknown := f.below(""); len(unknown) > 0 {
 		return fmt.Errorf("%s: unknown field; correct its name or its section, or remove it", unknown[0])

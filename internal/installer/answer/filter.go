@@ -14,10 +14,10 @@ import (
 type filter struct {
 	field    string
 	patterns map[string]string // for path.Match
-	all      bool              // otherwise one matching property is enough
+	matchAll bool              // otherwise one matching property is enough
 }
 
-// macPattern matches the patterns that can match a name such as enx080027aabb01.
+// macPattern matches the shell patterns that can match a MAC-based interface name such as enx080027aabb01.
 var macPattern = regexp.MustCompile(`^(e[^0-9]|[*?]|\[.+?\])(\[.+?\]|[^:A-Z])*$`)
 
 // noSlash keeps path.Match from treating '/' as a separator.
@@ -54,12 +54,12 @@ func (f filter) matches(properties map[string]string) bool {
 			matching++
 		}
 	}
-	return matching == len(f.patterns) || matching > 0 && !f.all
+	return matching == len(f.patterns) || matching > 0 && !f.matchAll
 }
 
-// one returns the name of the only matching device of a class in /sys/class. Where Proxmox VE takes the first of
-// several, this is an error.
-func (f filter) one(ctx context.Context, m installer.Machine, class string, names []string) (string, error) {
+// selectOne returns the name of the only matching device of a class in /sys/class. Several matches are an error,
+// whereas Proxmox VE takes the first.
+func (f filter) selectOne(ctx context.Context, m installer.Machine, class string, names []string) (string, error) {
 	var found, seen []string
 	for _, name := range names {
 		properties, err := m.Properties(ctx, class+"/"+name)

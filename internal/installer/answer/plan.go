@@ -32,7 +32,7 @@ func (a *File) Plan(ctx context.Context, m installer.Machine, reinstall bool) (*
 	f := &fields{}
 	f.check("network.cidr", m.CheckUnused(ctx, p.Mgmt))
 	if p.Cluster.NIC != "" {
-		f.check("cluster.cidr", p.SetClusterAddress(p.Cluster.Address.String())) // DHCP may have chosen its subnet
+		f.check("cluster.cidr", p.SetClusterAddress(p.Cluster.Address.String())) // it may overlap the subnet from DHCP
 		f.check("cluster.cidr", m.CheckUnused(ctx, p.Cluster))
 	}
 	switch {
@@ -62,7 +62,7 @@ func (a *File) findDisk(ctx context.Context, m installer.Machine, p *installer.P
 	field, name := "disk-setup.disk-list", a.disk
 	if name == "" {
 		field = a.disks.field
-		if name, err = a.disks.one(ctx, m, "block", names); err != nil {
+		if name, err = a.disks.selectOne(ctx, m, "block", names); err != nil {
 			return err
 		}
 	}
@@ -74,7 +74,8 @@ func (a *File) findDisk(ctx context.Context, m installer.Machine, p *installer.P
 	if err := p.Disk.Check(disks); err != nil {
 		return fmt.Errorf("%s: %w", field, err)
 	}
-	// If a node's system disk fails, the next boot may reach the ISO, and a disk with guests' data then has its name.
+	// If a node's system disk fails, the next boot may reach the ISO, and a disk with guests' data may then have the
+	// failed disk's name.
 	if contents := p.Disk.Contents(); contents != "" && !a.overwrite && !reinstall {
 		return fmt.Errorf("%s: %s holds data (%s); to erase it, set disk-setup.overwrite = true, "+
 			"or choose \"Reinstall\" in the boot menu", field, p.Disk, contents)
@@ -92,12 +93,12 @@ func (a *File) findNICs(ctx context.Context, m installer.Machine, p *installer.P
 		names = append(names, nic.Name)
 	}
 	if !a.clusterNIC.empty() {
-		if p.Cluster.NIC, err = a.clusterNIC.one(ctx, m, "net", names); err != nil {
+		if p.Cluster.NIC, err = a.clusterNIC.selectOne(ctx, m, "net", names); err != nil {
 			return err
 		}
 	}
 	if !a.mgmtNIC.empty() {
-		if p.Mgmt.NIC, err = a.mgmtNIC.one(ctx, m, "net", names); err != nil {
+		if p.Mgmt.NIC, err = a.mgmtNIC.selectOne(ctx, m, "net", names); err != nil {
 			return err
 		}
 		if p.Mgmt.NIC == p.Cluster.NIC {
@@ -111,7 +112,8 @@ func (a *File) findNICs(ctx context.Context, m installer.Machine, p *installer.P
 	return a.useLease(ctx, m, p, slices.DeleteFunc(names, func(name string) bool { return name == p.Cluster.NIC }))
 }
 
-// useLease makes a lease the static configuration: the only one, or else the only one with a gateway.
+// useLease requests DHCP leases on the NICs, and makes one of them the static configuration: the only lease, or else
+// the only one with a gateway.
 func (a *File) useLease(ctx context.Context, m installer.Machine, p *installer.Plan, nics []string) error {
 	ctx, cancel := context.WithTimeout(ctx, linkTimeout)
 	defer cancel()

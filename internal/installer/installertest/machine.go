@@ -23,7 +23,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The only member that the machine can reach.
+// The address and credentials of the only cluster member that the machine can reach.
 const (
 	Member      = "192.0.2.11"
 	Password    = "the member's password"
@@ -46,7 +46,7 @@ type Server struct {
 	installer.Machine
 	Devices []installer.Disk
 	Leases  map[string]installer.Lease
-	// Failing is a part of the command that fails, or "".
+	// Failing, unless empty, makes the commands that contain it fail.
 	Failing string
 
 	t        testing.TB

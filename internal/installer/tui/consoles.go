@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/installer"
 )
 
-// Consoles are the terminals at which a user may sit: the screen and the first two serial ports. A BMC usually has the
-// second.
+// Consoles are the terminals at which a user may sit: the screen and the first two serial ports. A BMC's
+// serial-over-LAN is usually the second port.
 type Consoles []*os.File
 
 // OpenConsoles opens those that the machine has.
@@ -52,7 +52,8 @@ func setUpSerial(f *os.File) error {
 		var t *unix.Termios
 		if t, err = unix.IoctlGetTermios(int(fd), unix.TCGETS); err == nil {
 			t.Cflag = unix.B115200 | unix.CS8 | unix.CREAD | unix.CLOCAL
-			// A carriage return ends a line and stays as it is, which tells Enter from the line ends of a device.
+			// A carriage return ends a line and is not translated, which distinguishes the Enter key from the line
+			// feeds of an attached device.
 			t.Iflag &^= unix.IXON | unix.ICRNL
 			t.Lflag &^= unix.ECHO
 			t.Cc[unix.VEOL] = '\r'
@@ -78,7 +79,7 @@ func (c Consoles) awaitEnter(ctx context.Context) (*os.File, error) {
 	pressed := make(outcome[*os.File], 1)
 	for _, f := range c {
 		go func() { // it ends when the file is closed
-			// Only an empty line counts: a serial port may have a device that talks or echoes.
+			// Only an empty line counts: a device on a serial port may send or echo text.
 			enter, line := "\n", make([]byte, 4096)
 			if serialName(f) != "" {
 				enter = "\r"

@@ -16,7 +16,7 @@ import (
 // dhcpTimeout is as long as a user will wait on a network without a DHCP server.
 const dhcpTimeout = 10 * time.Second
 
-// chooseNIC offers the NICs other than taken. If there is such a NIC, the user may also choose none, which is "".
+// chooseNIC offers the NICs other than taken. If taken is not empty, the user may also choose none, which is "".
 func (w *wizard) chooseNIC(ctx context.Context, p page, current, taken string) (string, error) {
 	nics, err := w.machine.NICs(ctx)
 	if err != nil {
@@ -42,8 +42,8 @@ func (w *wizard) chooseNIC(ctx context.Context, p page, current, taken string) (
 	return append(names, "")[choice], err
 }
 
-// unused accepts an address that no other machine has.
-func (w *wizard) unused(
+// acceptIfUnused returns a field validator that calls set, and then checks that no other machine has the address.
+func (w *wizard) acceptIfUnused(
 	ctx context.Context, title string, link *installer.Link, set func(string) error,
 ) func(string) error {
 	return func(text string) error {
@@ -79,7 +79,7 @@ func (w *wizard) managementNetwork(ctx context.Context) error {
 		}
 		p.Mgmt.NIC = nic
 		err = w.ask(ctx, page{title: title, text: text}, w.t("Next"),
-			field{label: w.t("Address"), value: &w.address, accept: w.unused(ctx, title, &p.Mgmt, p.SetAddress)},
+			field{label: w.t("Address"), value: &w.address, accept: w.acceptIfUnused(ctx, title, &p.Mgmt, p.SetAddress)},
 			field{label: w.t("Gateway"), value: &w.gateway, accept: p.SetGateway},
 			field{label: w.t("DNS server"), value: &w.dns, accept: p.SetDNS})
 		if !errors.Is(err, errBack) {
@@ -106,7 +106,7 @@ func (w *wizard) clusterNetwork(ctx context.Context) error {
 			"10.10.10.1/24 on the first node and 10.10.10.2/24 on the second.")}, w.t("Next"),
 			field{
 				label: w.t("Address"), value: &w.clusterAddress,
-				accept: w.unused(ctx, title, &p.Cluster, p.SetClusterAddress),
+				accept: w.acceptIfUnused(ctx, title, &p.Cluster, p.SetClusterAddress),
 			})
 		if !errors.Is(err, errBack) {
 			return err
@@ -166,7 +166,8 @@ func (w *wizard) create(ctx context.Context) error {
 	}
 }
 
-// join sends the password only after the user has seen the member's fingerprint.
+// join asks for a cluster member and gets a join key from it. It sends the password only after the user has seen the
+// member's fingerprint.
 func (w *wizard) join(ctx context.Context) error {
 	if err := w.machine.Connect(ctx, &w.plan); err != nil {
 		return err

@@ -30,7 +30,7 @@ iface ens4 inet static
 	gateway 10.9.1.1
 `
 
-// Debian is a new installation with the package: ens4 has 10.9.1.11/24, and ens5 is not configured.
+// Debian is a new Debian installation with Sauh's package: ens4 has 10.9.1.11/24, and ens5 is not configured.
 type Debian struct {
 	setup.Machine
 	Links []network.Interface

@@ -12,35 +12,36 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// noun is the environment of the commands below `sauh vm` or `sauh ct`. A command that both have is written once.
-type noun struct {
+// guestEnv is the environment of the commands below `sauh vm` or `sauh ct`, with their kind of guest. A command that
+// both have is written once.
+type guestEnv struct {
 	*command.Env
 	kind model.GuestKind
 }
 
-func (n noun) containers() bool { return n.kind == model.CT }
+func (n guestEnv) isContainer() bool { return n.kind == model.CT }
 
-// either returns the text for the noun's kind of guest.
-func (n noun) either(vm, ct string) string {
-	if n.containers() {
+// either returns vm or ct, depending on the kind of guest.
+func (n guestEnv) either(vm, ct string) string {
+	if n.isContainer() {
 		return ct
 	}
 	return vm
 }
 
-// word is what messages call the guest.
-func (n noun) word() string { return n.either("guest", "container") }
+// guestNoun returns what messages call the guest.
+func (n guestEnv) guestNoun() string { return n.either("guest", "container") }
 
-// reword adapts the help of commands that was written for `sauh vm`.
-func (n noun) reword(commands ...*cobra.Command) []*cobra.Command {
-	if !n.containers() {
+// adaptHelp adapts help texts that were written for `sauh vm` to containers. It does nothing for VMs.
+func (n guestEnv) adaptHelp(commands ...*cobra.Command) []*cobra.Command {
+	if !n.isContainer() {
 		return commands
 	}
 	words := strings.NewReplacer("sauh vm ", "sauh ct ", "guest", "container",
 		"virtio0", "rootfs", "scsi", "mp", " 10", " 20")
 	for _, cmd := range commands {
 		cmd.Short, cmd.Long, cmd.Example = words.Replace(cmd.Short), words.Replace(cmd.Long), words.Replace(cmd.Example)
-		n.reword(cmd.Commands()...)
+		n.adaptHelp(cmd.Commands()...)
 	}
 	return commands
 }
@@ -49,7 +50,7 @@ func (n noun) reword(commands ...*cobra.Command) []*cobra.Command {
 type guestRun func(ctx context.Context, c *client.Client, node string, id model.VMID) error
 
 // onGuest looks up the guest's node first, and again if the guest migrated in the meantime.
-func onGuest(env noun, run guestRun) func(*cobra.Command, []string) error {
+func onGuest(env guestEnv, run guestRun) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, args []string) error {
 		return env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			id, err := model.ParseVMID(args[0])
@@ -68,8 +69,8 @@ func onGuest(env noun, run guestRun) func(*cobra.Command, []string) error {
 			if !errors.Is(err, model.ErrNotFound) {
 				return err
 			}
-			if now, again := c.Guest(ctx, id); again == nil && now.Node != g.Node {
-				return run(ctx, c, now.Node, id)
+			if current, lookupErr := c.Guest(ctx, id); lookupErr == nil && current.Node != g.Node {
+				return run(ctx, c, current.Node, id)
 			}
 			return err
 		})(cmd, args)
