@@ -11,7 +11,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// agent is one process of a node's agent. It executes the core's actions as internal/agent does.
+// agent is one process of a node's agent, the daemon that renews the lease and runs HA. It executes the core's actions
+// as internal/agent does. It registers each HA-managed guest's cgroup (its group) with the guard (the node's
+// self-fencing daemon). The node's epoch is a counter that rises each time the node is fenced.
 type agent struct {
 	s    *sim
 	node *node
@@ -131,7 +133,7 @@ func (a *agent) adopt(done func()) {
 					reply(g.unprotect(name))
 				}, func(error) {})
 			} else if err == nil && a.proc(id) == nil {
-				a.unguard(id, func() {})
+				a.releaseFromGuard(id, func() {})
 			}
 		}
 		done()
@@ -165,7 +167,7 @@ func (a *agent) addProc(q *qemu) {
 // onExit cleans up after a guest process has exited, and then tells the worker.
 func (a *agent) onExit(q *qemu) {
 	a.s.after(time.Millisecond, &a.node.agentProc, func() {
-		a.unguard(q.g.id, func() {
+		a.releaseFromGuard(q.g.id, func() {
 			for i, o := range a.procs {
 				if o == q {
 					a.procs = append(a.procs[:i:i], a.procs[i+1:]...)
@@ -177,8 +179,8 @@ func (a *agent) onExit(q *qemu) {
 	})
 }
 
-// unguard releases a group from the guard if it is empty.
-func (a *agent) unguard(id model.VMID, done func()) {
+// releaseFromGuard releases a group from the guard if it is empty.
+func (a *agent) releaseFromGuard(id model.VMID, done func()) {
 	if cg := a.node.group(id.String()); cg != nil && cg.q != nil {
 		done()
 		return
@@ -204,7 +206,7 @@ func (a *agent) releaseLater(id model.VMID) {
 		case !a.leaseValid() || a.proc(id) != nil || !a.lock(id, "HA: unprotect"):
 			a.releaseLater(id)
 		default:
-			a.unguard(id, func() { a.unlock(id) })
+			a.releaseFromGuard(id, func() { a.unlock(id) })
 		}
 	})
 }
@@ -345,7 +347,7 @@ func (a *agent) leaseValid() bool {
 	return a.deadline-a.s.params.FreezeMargin > a.node.local()
 }
 
-// killEarlierEpochs calls done when the guard has confirmed that all protected guests of earlier epochs are dead.
+// killEarlierEpochs calls done when the guard has confirmed that all HA-managed guests of earlier epochs are dead.
 func (a *agent) killEarlierEpochs(epoch uint64, done func()) {
 	a.deadline = 0
 	a.wakeWorker()

@@ -6,8 +6,9 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
-// networkBlock is the guard's block of a cgroup's network connections; see internal/ha/guard/DESIGN.md. It is attached
-// to the sockets, so it stays in force when the cgroup is removed.
+// networkBlock is the filter with which the guard (the node's self-fencing daemon) blocks a cgroup's network
+// connections; see internal/ha/guard/DESIGN.md. It is attached to the sockets, so it stays in force when the cgroup is
+// removed.
 type networkBlock struct {
 	on    bool
 	since time.Duration

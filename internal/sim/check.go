@@ -14,7 +14,9 @@ import (
 // Rule names an invariant.
 type Rule string
 
-// The invariants that every run is checked for.
+// The invariants that every run is checked for. The guard is a node's self-fencing daemon, which freezes the guests
+// registered with it when the lease expires. A protection record is the store's record that a guest is registered
+// there. A node's epoch is a counter that rises each time it is fenced.
 const (
 	ruleOneWriter     Rule = "one-writer"     // at each instant at most one process can write a disk
 	ruleOldMemory     Rule = "old-memory"     // no process resumes with memory from before another one wrote

@@ -8,7 +8,7 @@ import (
 )
 
 // isolatedContainers isolates a node for a minute in a cluster that has only containers. Their storage has no late
-// writes, locks or fencing of its own.
+// writes (writes that reach the storage after their guest was frozen or killed), locks or fencing of its own.
 func isolatedContainers(seed uint64, mutation string) *sim {
 	outage := Fault{At: time.Minute, Kind: faultIsolate, Node: int(seed % 2), For: time.Minute}
 	s := newSim(Options{Seed: seed, Given: true, Faults: []Fault{outage}, Mutation: mutation})

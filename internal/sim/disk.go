@@ -13,16 +13,17 @@ type storage struct {
 	s    *sim
 	name string
 	// lateWrites means that a write can arrive long after its process was frozen or died, as long as the node's kernel
-	// runs. The storage's configuration declares that, so the guard resets the node or blocks the guest's connections
-	// when the lease expires.
+	// runs. The storage's configuration declares that, so the guard (the node's self-fencing daemon) resets the node or
+	// blocks the guest's connections when the lease expires.
 	lateWrites bool
 	// userSpace means that QEMU is the client, so the guard can block the guest's connections instead of resetting the
 	// node.
 	userSpace bool
 	// locks means that an image is locked by the QEMU that has it open.
 	locks        bool
-	disconnected []int          // by node: the number of faults that disconnect it from the storage
-	markers      map[int]uint64 // by node: the epoch in its fence marker
+	disconnected []int // by node: the number of faults that disconnect it from the storage
+	// by node: the fencing counter in its fence marker, the file that tells it to fence itself
+	markers map[int]uint64
 	// blocklisted has the global time of each node's blocklist entry. Only an rbd storage has any.
 	blocklisted map[int]time.Duration
 	rbd         bool

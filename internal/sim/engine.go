@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// process is something that can die or be paused: an agent, a guard, a QEMU or a machine.
+// process is something that can die or be paused: an agent, a guard (self-fencing daemon), a QEMU or a machine.
 type process struct {
 	up          bool
 	incarnation uint32 // changes with each start and exit; events of another incarnation are dropped

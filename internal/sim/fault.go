@@ -11,7 +11,8 @@ import (
 // Kind is a kind of fault.
 type Kind string
 
-// The kinds of faults.
+// The kinds of faults. The agent is a node's main daemon, the guard its self-fencing daemon, and the store the
+// cluster's etcd.
 const (
 	faultCrash             Kind = "node-crash"
 	faultPower             Kind = "power-loss"

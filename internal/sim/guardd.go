@@ -7,7 +7,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// guardDaemon is the guard's process around lease.Guard; see internal/ha/guard.
+// guardDaemon simulates the guard (the node's self-fencing daemon), the process around lease.Guard; see
+// internal/ha/guard. A group is a guest's cgroup, and is protected while it is registered with the guard. The node's
+// epoch rises each time the node is fenced.
 type guardDaemon struct {
 	n              *node
 	state          lease.Guard
@@ -197,7 +199,8 @@ func (g *guardDaemon) answerFences() {
 	g.fences = waiting
 }
 
-// readMarkers reads the fence markers of frozen groups. A marker's path is the name of its storage.
+// readMarkers reads the fence markers of frozen groups. A fence marker is a file on shared storage that tells a node to
+// fence itself, like SBD's poison pill. A marker's path is the name of its storage.
 func (g *guardDaemon) readMarkers() {
 	n := g.n
 	paths := g.state.FenceMarkers()

@@ -22,7 +22,7 @@ type haMachines struct {
 	managerWake int // incremented to cancel the previous wake
 
 	worker      ha.Worker
-	workerBusy  bool // the worker is querying the guard
+	workerBusy  bool // the worker is querying the guard (the node's self-fencing daemon)
 	workerDue   bool // a worker step is scheduled
 	workerAgain bool // another step must follow
 	workerWake  int
@@ -147,6 +147,7 @@ func (a *agent) doManager(act ha.Action, done func(int64, error)) {
 		if a.s.mut == mutFenceUncompared {
 			act.LiveRevision = anyRevision
 		}
+		// Fencing must raise the node's epoch (its fencing counter); this planted bug does not.
 		if a.s.mut == mutFenceSameEpoch {
 			act.NewLive.Epoch--
 		}
@@ -208,7 +209,7 @@ func (a *agent) recoverGuest(act ha.Recover, done func(int64, error)) {
 			conf = &c
 		}
 		ops := []op{{from, nil}, {a.s.configKey(act.To, act.VMID), conf}}
-		if a.s.mut == mutMoveKeepsFile {
+		if a.s.mut == mutMoveKeepsConfig {
 			ops = ops[1:]
 		}
 		if a.s.mut == mutMoveWritesMore {
@@ -219,7 +220,7 @@ func (a *agent) recoverGuest(act ha.Recover, done func(int64, error)) {
 	})
 }
 
-// refreshWorker queries the guard's groups, and then sends the worker a view.
+// refreshWorker queries which guests are registered with the guard, and then sends the worker a view.
 func (a *agent) refreshWorker() {
 	m := &a.ha
 	m.workerDue = false
@@ -301,9 +302,9 @@ func (a *agent) doWorker(act ha.Action, done func(int64, error)) {
 	case ha.SetStatus:
 		a.setStatus(act, done)
 	case ha.RegisterGuest:
-		a.underLock(act.VMID, "HA: protect", done, func(done func(int64, error)) { a.doAcknowledge(act, done) })
+		a.underLock(act.VMID, "HA: protect", done, func(done func(int64, error)) { a.doRegisterGuest(act, done) })
 	case ha.ReleaseGuest:
-		a.underLock(act.VMID, "HA: unprotect", done, func(done func(int64, error)) { a.doUnacknowledge(act, done) })
+		a.underLock(act.VMID, "HA: unprotect", done, func(done func(int64, error)) { a.doReleaseGuest(act, done) })
 	case ha.Start:
 		a.underLock(act.VMID, "HA: start", done, func(done func(int64, error)) { a.doStart(act, done) })
 	case ha.Stop:
@@ -336,7 +337,7 @@ func (a *agent) underLock(id model.VMID, what string, done func(int64, error), d
 	})
 }
 
-func (a *agent) doAcknowledge(act ha.RegisterGuest, done func(int64, error)) {
+func (a *agent) doRegisterGuest(act ha.RegisterGuest, done func(int64, error)) {
 	at := a.currentLease()
 	g := a.s.guest(act.VMID)
 	write := func(err error) {
@@ -352,14 +353,14 @@ func (a *agent) doAcknowledge(act ha.RegisterGuest, done func(int64, error)) {
 		done(0, model.ErrNotFound)
 		return
 	}
-	if a.proc(act.VMID) == nil || a.s.mut == mutAckUnguarded {
+	if a.proc(act.VMID) == nil || a.s.mut == mutRecordWithoutGuard {
 		write(nil)
 		return
 	}
-	a.guardGuest(g, at, write)
+	a.registerWithGuard(g, at, write)
 }
 
-func (a *agent) doUnacknowledge(act ha.ReleaseGuest, done func(int64, error)) {
+func (a *agent) doReleaseGuest(act ha.ReleaseGuest, done func(int64, error)) {
 	unprotect := func(rev int64, err error) {
 		if err != nil {
 			done(0, err)
@@ -374,7 +375,7 @@ func (a *agent) doUnacknowledge(act ha.ReleaseGuest, done func(int64, error)) {
 			done(rev, err)
 		})
 	}
-	if a.s.mut == mutUnackLate {
+	if a.s.mut == mutRecordDeletedLate {
 		a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 			reply(g.unprotect(act.VMID.String()))
 		}, func(error) {

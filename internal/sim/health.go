@@ -19,8 +19,8 @@ const (
 	moveGracePeriod = 150 * time.Second
 )
 
-// losses counts a node's storage and network faults.
-type losses struct {
+// faultCounts counts a node's storage and network faults.
+type faultCounts struct {
 	network int           // active faults of its guest network
 	storage int           // active faults of its storages
 	until   time.Duration // until then, a past loss justifies moves

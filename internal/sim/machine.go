@@ -14,7 +14,8 @@ type quirks struct {
 	// countdowns is set for an iTCO watchdog, which resets after one or two countdowns, depending on the board. It is 0
 	// for other devices.
 	countdowns int
-	// cannotBlock means that the guard is from an earlier release, or that the kernel has no cgroup BPF programs.
+	// cannotBlock means that the guard (the node's self-fencing daemon) is from an earlier release, or that the kernel
+	// has no cgroup BPF programs.
 	cannotBlock bool
 }
 

@@ -121,7 +121,8 @@ func (n *node) allowMoves(until time.Duration) {
 }
 
 // unrecoverable reports whether a guest cannot be recovered from the node that stays off: either the shutdown policy
-// makes it wait for that node, or it has no protection record for that node.
+// makes it wait for that node, or it has no protection record (the store's record of which node may run an HA-managed
+// guest) for that node.
 func (s *sim) unrecoverable(g *guest) bool {
 	n := s.poweredOff
 	if n == nil || s.owner(g) != n {

@@ -232,7 +232,8 @@ func (a *agent) migrationOutcome(id model.VMID, n migrationRecord, done func(mig
 	})
 }
 
-// liveEpoch reads a node's epoch. It fails if the node is fenced or never registered.
+// liveEpoch reads a node's epoch (a counter that rises each time the node is fenced). It fails if the node is fenced or
+// never registered.
 func (a *agent) liveEpoch(node string, local bool, done func(epoch uint64, mod int64, err error)) {
 	answer := func(rep reply) {
 		live, _ := rep.rec.val.(model.Live)

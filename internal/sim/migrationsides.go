@@ -165,7 +165,8 @@ func (r *sourceRun) check(result func(error)) {
 	})
 }
 
-// writeIntent writes the intent, the store's record of the migration.
+// writeIntent writes the intent, the store's record of the migration. It includes both nodes' epochs, the counters that
+// rise each time a node is fenced.
 func (r *sourceRun) writeIntent(done func(migrate.Event)) {
 	a := r.a
 	refuse := func(err error) { done(migrate.Failed{Reason: err.Error()}) }
@@ -483,13 +484,14 @@ func orNotFound(err error) error {
 	return err
 }
 
-// guard registers the guest with the guard if the transaction will record it as protected.
-func (c *committer) guard(done func(error)) {
+// registerWithGuard registers the guest with the guard (the node's self-fencing daemon) if the transaction will write
+// its protection record (the store's record of which node may run an HA-managed guest).
+func (c *committer) registerWithGuard(done func(error)) {
 	if c.protect.mod == 0 || c.guarded {
 		done(nil)
 		return
 	}
-	c.a.guardGuest(c.a.s.guest(c.id), c.a.currentLease(), func(err error) {
+	c.a.registerWithGuard(c.a.s.guest(c.id), c.a.currentLease(), func(err error) {
 		c.guarded = err == nil
 		done(err)
 	})
@@ -509,7 +511,7 @@ func (c *committer) commitOnce(done func(error)) {
 			end(err)
 			return
 		}
-		c.guard(func(err error) {
+		c.registerWithGuard(func(err error) {
 			if err != nil {
 				end(err)
 				return
@@ -593,7 +595,7 @@ func (c *committer) decide(local bool, pause time.Duration, gone func() bool, do
 						c.decide(false, pause, gone, done)
 						return
 					}
-					c.guard(func(error) { c.decide(false, pause, gone, done) })
+					c.registerWithGuard(func(error) { c.decide(false, pause, gone, done) })
 				})
 			})
 		})

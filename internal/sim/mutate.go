@@ -10,7 +10,8 @@ import (
 // mutation is a planted bug.
 type mutation int
 
-// The planted bugs; [Mutations] describes each.
+// The planted bugs; [Mutations] describes each. The guard is a node's self-fencing daemon, an epoch is a node's fencing
+// counter, and a fence marker is a file on shared storage that tells a node to fence itself, like SBD's poison pill.
 const (
 	mutNone mutation = iota
 	mutDeadlineFromAck
@@ -38,14 +39,14 @@ const (
 	mutNoMark
 	mutThawUnchecked
 	mutUnguardOnStart
-	mutStartWithoutFile
+	mutStartWithoutConfig
 	mutStartUnguarded
 	mutStartUnconfirmed
 	mutFenceEpoch
 	mutLocalReads
-	mutAckUnguarded
-	mutUnackLate
-	mutMoveKeepsFile
+	mutRecordWithoutGuard
+	mutRecordDeletedLate
+	mutMoveKeepsConfig
 	mutMoveLiveUncompared
 	mutMoveWritesMore
 	mutNoBackoff
@@ -190,7 +191,7 @@ func Mutations() []Mutation {
 		},
 		{
 			"start-without-file", "a guest is started although its configuration is on another node",
-			8, ruleOneWriter, mutStartWithoutFile,
+			8, ruleOneWriter, mutStartWithoutConfig,
 		},
 		{
 			"start-unguarded", "an HA-managed guest is started in a group that is not registered with the guard",
@@ -207,15 +208,15 @@ func Mutations() []Mutation {
 		},
 		{
 			"ack-unguarded", "a guest is recorded as protected before it is registered with the guard",
-			48, ruleGuarded, mutAckUnguarded,
+			48, ruleGuarded, mutRecordWithoutGuard,
 		},
 		{
 			"unack-late", "a guest is released from the guard before its protection record is deleted",
-			196, ruleLease, mutUnackLate,
+			196, ruleLease, mutRecordDeletedLate,
 		},
 		{
 			"move-keeps-file", "a recovered guest keeps its configuration file under the old path",
-			0, ruleOneConfig, mutMoveKeepsFile,
+			0, ruleOneConfig, mutMoveKeepsConfig,
 		},
 		{
 			"live-uncompared", "neither fencing nor recovery compares the liveness record",

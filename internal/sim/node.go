@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// node is a machine and its processes.
+// node is a machine and its processes: the agent (its main daemon), the guard (its self-fencing daemon) and the guests.
 type node struct {
 	s       *sim
 	i       int
@@ -51,7 +51,7 @@ type node struct {
 	// fault: added to the time that a killed process needs to exit, as if it waited for a storage
 	killSlow          time.Duration
 	freezeSlow        time.Duration // fault: added to each freeze
-	lost              losses
+	lost              faultCounts
 	wanted            ha.NodeRequest // what users have requested for it
 	lastShutdown      lastShutdown
 	movesAllowedUntil time.Duration // until then, a user's maintenance or shutdown justifies moves away from it
@@ -78,7 +78,7 @@ type watchdog struct {
 type cgroup struct {
 	n    *node
 	name string
-	// the guard's record on the cgroup, from which a restarted guard learns that it is protected
+	// the guard's record on the cgroup, from which a restarted guard learns that it is registered
 	mark       *lease.Group
 	wantFrozen bool
 	frozen     bool

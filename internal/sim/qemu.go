@@ -24,21 +24,22 @@ type qemu struct {
 	stops      int
 	imagesOpen bool
 	// incoming means that it was started to receive a migration.
-	incoming        bool
-	peer            *qemu // the other side of a migration
-	migrationSeq    int   // counts migrations, so that events of an earlier one are ignored
-	fresh           bool  // it has just booted
-	memoryOf        *qemu // the process whose memory it received
-	wasRunning      bool  // it was running when the migration began
-	slowCopy        bool
-	sent            int64
-	rounds          int
-	listen          func(migrate.Event) // receives its migration events
-	guarded         bool                // the agent believes that the guard protects it
-	awaitsMigration bool                // the agent believes that it is waiting for an incoming migration
-	protect         bool                // it was started under the guard
-	fault           ha.GuestFault       // as detected by its node's agent
-	epoch           uint64
+	incoming     bool
+	peer         *qemu // the other side of a migration
+	migrationSeq int   // counts migrations, so that events of an earlier one are ignored
+	fresh        bool  // it has just booted
+	memoryOf     *qemu // the process whose memory it received
+	wasRunning   bool  // it was running when the migration began
+	slowCopy     bool
+	sent         int64
+	rounds       int
+	listen       func(migrate.Event) // receives its migration events
+	// the agent believes that it is registered with the guard (the node's self-fencing daemon)
+	guarded         bool
+	awaitsMigration bool          // the agent believes that it is waiting for an incoming migration
+	protect         bool          // it was started under the guard
+	fault           ha.GuestFault // as detected by its node's agent
+	epoch           uint64        // the node's fencing counter when it was registered with the guard
 
 	// a thread of a frozen container waits in the kernel for the storage daemon, so it does not count as frozen
 	waitsForDaemon bool

@@ -11,9 +11,11 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
-// A recovery gives a cluster several stores, which the main simulation does not have. This one reduces each store with
-// its nodes to a side that starts every guest as soon as core/generation lets it. The sides never communicate, and the
-// checks before a recovery are left out, so the markers on the storage are the only protection.
+// `sauh cluster recover` starts a new generation (incarnation) of a cluster with its own store, so several stores can
+// exist at once, which the main simulation does not model. This one reduces each store with its nodes to a side that
+// starts every guest as soon as core/generation lets it. The sides never communicate, and the checks before a recovery
+// are left out, so only two kinds of files on the storage keep them apart: each generation's marker, which claims the
+// storage, and a node's fence marker, which tells it that it was fenced and holds its new epoch (fencing counter).
 
 type recoveryBug string
 

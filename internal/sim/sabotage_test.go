@@ -28,7 +28,8 @@ func TestActionsThatKeepFailingBackOffAndEndInRunningGuests(t *testing.T) {
 	}
 }
 
-// The guest is stopped while its node has no lease, so the guard keeps its empty group at first.
+// The guest is stopped while its node has no lease, so the guard (the node's self-fencing daemon) keeps its empty
+// cgroup at first.
 func TestGuestStoppedWithoutLeaseIsLaterRelocated(t *testing.T) {
 	const seed = 921364
 	var faults []Fault

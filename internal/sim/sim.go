@@ -1,6 +1,6 @@
 // Package sim simulates clusters under injected faults, and checks that no disk ever has two writers. It runs the real
-// HA, lease, guard, migration and placement code against simulated time, network, store, disks, watchdogs, BMCs and
-// QEMUs.
+// HA, lease, guard (self-fencing daemon), migration and placement code against simulated time, network, store, disks,
+// watchdogs, BMCs and QEMUs.
 //
 // It does not model the core. It replaces the agent, and calls the core as the agent does. It uses no real clock,
 // network or file.
@@ -82,7 +82,7 @@ type sim struct {
 	tasks      int
 
 	blocklistLate  time.Duration
-	heldWrites     int // late writes that a guard's block stopped
+	heldWrites     int // writes of frozen or dead guests that a guard's network block stopped
 	heldWritebacks int // writebacks of a container's page cache that its frozen or dead storage daemon stopped
 	out            io.Writer
 	result         Result

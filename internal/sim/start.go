@@ -17,7 +17,8 @@ type startRequest struct {
 	markers []ha.FenceMarker
 }
 
-// ownership is what the store says of a guest, read linearizably.
+// ownership is what the store says of a guest, read linearizably: its configuration, its protection record (which node
+// may run it under HA), its migration record and its requested state.
 type ownership struct {
 	conf, protected, intent record
 	state                   pveconf.HAState
@@ -39,7 +40,7 @@ func (a *agent) readOwnership(id model.VMID, done func(ownership, error)) {
 			done(o, rep.err)
 			return
 		}
-		if rep.rec.mod == 0 && a.s.mut != mutStartWithoutFile {
+		if rep.rec.mod == 0 && a.s.mut != mutStartWithoutConfig {
 			done(o, model.ErrNotFound)
 			return
 		}
@@ -66,7 +67,7 @@ func (a *agent) readOwnership(id model.VMID, done func(ownership, error)) {
 	})
 }
 
-// leaseState is a snapshot of the node's lease.
+// leaseState is a snapshot of the node's lease. epoch is a counter that rises each time the node is fenced.
 type leaseState struct {
 	epoch uint64
 	valid bool
@@ -98,7 +99,7 @@ func (a *agent) startGuest(r startRequest, done func(error)) {
 			done(model.ErrConflict)
 			return
 		case !ok:
-			conf = a.s.guest(r.id).conf // only with mutStartWithoutFile
+			conf = a.s.guest(r.id).conf // only with mutStartWithoutConfig
 		}
 		if conf.lock != "" {
 			done(errFailed)
@@ -108,7 +109,8 @@ func (a *agent) startGuest(r startRequest, done func(error)) {
 	})
 }
 
-// writeMarkers writes fence markers to the guest's storage.
+// writeMarkers writes fence markers to the guest's storage. Each tells a fenced node to kill its frozen guests, like
+// SBD's poison pill.
 func (a *agent) writeMarkers(conf *guestConf, markers []ha.FenceMarker, done func()) {
 	st := a.s.storage(conf.storage)
 	if len(markers) == 0 || st == nil {
@@ -131,7 +133,7 @@ func (a *agent) writeMarkers(conf *guestConf, markers []ha.FenceMarker, done fun
 	})
 }
 
-// launch registers the guest with the guard if necessary, and starts QEMU.
+// launch registers the guest with the guard (the node's self-fencing daemon) if necessary, and starts QEMU.
 func (a *agent) launch(id model.VMID, o ownership, at leaseState, done func(error)) {
 	p, _ := o.protected.val.(model.Protected)
 	mine := o.protected.mod != 0 && p.Node == a.node.name
@@ -183,7 +185,7 @@ func (a *agent) exec(g *guest, protect, incoming bool, done func(error)) {
 // prepareGroup creates a guest's cgroup, through the guard if protect is set.
 func (a *agent) prepareGroup(g *guest, protect bool, at leaseState, done func(error)) {
 	if protect && a.s.mut != mutStartUnguarded {
-		a.guardGuest(g, at, done)
+		a.registerWithGuard(g, at, done)
 		return
 	}
 	a.node.makeGroup(g.id.String())
@@ -199,11 +201,12 @@ func (a *agent) dropGroup(id model.VMID, protect bool, done func()) {
 		done()
 		return
 	}
-	a.unguard(id, done)
+	a.releaseFromGuard(id, done)
 }
 
-// guardGuest puts a guest's cgroup under the guard, which refuses without a valid lease and for another epoch.
-func (a *agent) guardGuest(g *guest, at leaseState, done func(error)) {
+// registerWithGuard registers a guest's cgroup with the guard, which refuses without a valid lease and for another
+// epoch.
+func (a *agent) registerWithGuard(g *guest, at leaseState, done func(error)) {
 	if !at.valid {
 		done(model.ErrNoQuorum)
 		return
@@ -229,7 +232,7 @@ func (a *agent) guardGuest(g *guest, at leaseState, done func(error)) {
 	})
 }
 
-// writeProtectionRecord records in the store that this node's guard protects the guest.
+// writeProtectionRecord records in the store that the guest is registered with this node's guard.
 func (a *agent) writeProtectionRecord(id model.VMID, protectedRev, confRev int64, done func(reply)) {
 	key := model.ProtectedPrefix + id.String()
 	a.txn([]cond{{key, protectedRev}, {a.s.configKey(a.node.name, id), confRev}},

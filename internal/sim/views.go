@@ -48,7 +48,8 @@ type nodeRecord struct {
 }
 
 // views is an agent's cache of the store in the core's types. Maps and slices that the core has received are never
-// modified. Each change makes a copy, which is cheap because changes other than renewals are rare.
+// modified. Each change makes a copy, which is cheap because changes other than renewals are rare. protected has the
+// protection records, which say on which node each HA-managed guest may run, and intents has the migration records.
 type views struct {
 	s         *sim
 	rev       int64
@@ -311,7 +312,8 @@ func (a *agent) memberView(r *nodeRecord) ha.Member {
 // unix is the node's wall clock.
 func (a *agent) unix() int64 { return a.node.unix(a.s.now) }
 
-// workerView builds the worker's view; guarded are the guard's groups.
+// workerView builds the worker's view; guarded names the guests that are registered with the guard (the node's
+// self-fencing daemon).
 func (a *agent) workerView(guarded []string, known bool) ha.LocalView {
 	v := &a.view
 	self := v.node(v.self)

@@ -335,7 +335,8 @@ type Guest struct {
 }
 
 // Dead states that a node's guests are dead: the node killed them or was powered off, and then registered with a newer
-// epoch. Construct it only from the record that this registration wrote.
+// epoch (a counter that rises each time the node is fenced). Construct it only from the record that this registration
+// wrote.
 type Dead struct {
 	Node  string
 	Epoch uint64

@@ -39,7 +39,7 @@ func (g Generation) After(other Generation) bool {
 }
 
 // epochsPerSecond exceeds the average growth per second of the store's revision, from which a node's first epoch is
-// derived.
+// derived. An epoch is a per-node counter that rises each time the node is fenced.
 const epochsPerSecond = 1000
 
 // FirstEpoch is above every epoch that a node of an earlier generation can have reached.
@@ -52,7 +52,7 @@ func Next(node string, unix int64, newest Generation, epoch uint64) Generation {
 }
 
 // Marker is a generation's claim on a shared storage. Each generation has a marker of its own, so a slow writer cannot
-// overwrite a newer claim.
+// overwrite a newer claim. It is distinct from a node's fence marker; see [MayResume].
 type Marker struct {
 	Generation
 	// Settled means that the marker has been on the storage for Timing.Settle, so earlier generations have stopped
@@ -117,6 +117,7 @@ func (t Timing) Judge(own Generation, markers []Marker, seenFor time.Duration) (
 }
 
 // MayResume reports whether a node that has just claimed a storage may resume the HA-managed guests that it froze at
-// epoch. fenced is the epoch in the node's fence marker there, read after the claim was written, or 0. A takeover
-// writes that marker before it reads the claims, so at least one side sees the other.
+// epoch. fenced is the epoch in the node's fence marker on that storage (the file that tells it to fence itself), read
+// after the claim was written, or 0. A takeover writes the fence marker before it reads the claims, so at least one
+// side sees the other.
 func MayResume(epoch, fenced uint64) bool { return fenced <= epoch }

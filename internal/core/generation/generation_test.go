@@ -7,6 +7,8 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
+// A generation is one incarnation of a cluster: each recovery or restore starts a new one. Its first epoch (a node's
+// fencing counter) must exceed all earlier ones.
 func TestNewGenerationOutranksKnownOnesDespiteWrongClock(t *testing.T) {
 	old := Generation{Number: 1_800_000_000, Node: "n9"}
 	for _, unix := range []int64{-5, 0, old.Number, old.Number + 100} {
@@ -17,6 +19,7 @@ func TestNewGenerationOutranksKnownOnesDespiteWrongClock(t *testing.T) {
 	}
 }
 
+// A marker is the file with which a generation claims a shared storage.
 func TestStorageIsUsedOnlyByNewestEstablishedGeneration(t *testing.T) {
 	timing := TimingOf(lease.DefaultParams())
 	first, own, rival := Generation{Number: 5, Node: "n3"}, Generation{Number: 9, Node: "n1"},

@@ -28,8 +28,8 @@ type TakeManager struct {
 	Reason     string
 }
 
-// FenceNode writes NewLive to live/<node>, provided that the record is still the one whose lease expired, or to which
-// the proof refers.
+// FenceNode writes NewLive to live/<node>, the record with which the node renews its lease, provided that the record is
+// still the one whose lease expired, or to which a fence device's proof refers.
 type FenceNode struct {
 	Node         string
 	LiveRevision int64
@@ -81,7 +81,8 @@ type DropCommand struct {
 }
 
 // Recover reassigns a fenced node's guest. It moves the configuration from From's path to To's, and writes
-// protected/<vmid> = {To}.
+// protected/<vmid> = {To}, the guest's protection record (the store's record of which node may run an HA-managed
+// guest).
 type Recover struct {
 	VMID     model.VMID
 	From, To string
@@ -114,9 +115,9 @@ type SetStatus struct {
 	Command int64
 }
 
-// RegisterGuest puts a guest under the guard. The agent registers it with the guard, waits for the confirmation, and
-// then writes the protection record protected/<vmid> = {Node}, comparing Revision and the guest's configuration. It
-// must hold the guest's lock throughout, so that the guest cannot start in between.
+// RegisterGuest registers a guest with the guard (the node's self-fencing daemon). The agent calls the guard, waits for
+// the confirmation, and then writes the protection record protected/<vmid> = {Node}, comparing Revision and the guest's
+// configuration. It must hold the guest's lock throughout, so that the guest cannot start in between.
 type RegisterGuest struct {
 	VMID                     model.VMID
 	Node                     string // this node
@@ -138,9 +139,9 @@ type ReleaseGuest struct {
 }
 
 // Start starts a guest through the agent's only start path. That path holds the guest's lock and checks linearizably
-// that this node owns the guest, no migration intent exists, the lease is valid, the epoch is current and the requested
-// state is still started. It then writes the fence markers, calls guard.Protect if protected/<vmid> names this node,
-// and starts the process.
+// that this node owns the guest, no migration record exists, the lease is valid, the node has not been fenced meanwhile
+// and the requested state is still started. It then writes the fence markers, calls guard.Protect if protected/<vmid>
+// names this node, and starts the process.
 //
 // The answer is ActionDone if the guest is already running, FailConflict if a check fails, and FailLocked if an image
 // is locked.
@@ -153,7 +154,8 @@ type Start struct {
 	Kind         string
 }
 
-// FenceMarker tells a fenced node's guard, through shared storage, to kill its frozen guests.
+// FenceMarker is a file on shared storage that tells a fenced node's guard to kill its frozen guests, like SBD's poison
+// pill. Epoch is the node's new epoch, a counter that rises each time the node is fenced.
 type FenceMarker struct {
 	Node  string
 	Epoch uint64
@@ -182,10 +184,10 @@ type Reset struct {
 	Reason string
 }
 
-// Migrate live-migrates a guest to Target through the agent's only migration path, which writes the intent first. The
-// agent must check linearizably that the status record has StatusRevision. The answer is ActionDone if the guest is
-// already on Target. A container with local disks also uses Migrate: its disks are copied, and then it restarts on
-// Target.
+// Migrate live-migrates a guest to Target through the agent's only migration path, which writes the migration record
+// first. The agent must check linearizably that the status record has StatusRevision. The answer is ActionDone if the
+// guest is already on Target. A container with local disks also uses Migrate: its disks are copied, and then it
+// restarts on Target.
 type Migrate struct {
 	VMID           model.VMID
 	Kind           string
@@ -214,7 +216,7 @@ type Handover struct {
 }
 
 // Discard kills a guest process that must not exist. The agent holds the guest's lock and first checks linearizably
-// that there is no migration intent and that this node does not own the guest. With Incoming, this node may own it, but
+// that there is no migration record and that this node does not own the guest. With Incoming, this node may own it, but
 // the QEMU must still be an incoming one that was never resumed. If a check fails, the answer is FailConflict.
 type Discard struct {
 	VMID     model.VMID

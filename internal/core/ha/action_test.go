@@ -9,6 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
+// protected/<vmid> is the protection record, which says which node may run an HA-managed guest, and intent/<vmid> is
+// the record of a migration in progress.
 func TestEachActionComparesItsPreconditions(t *testing.T) {
 	type comparer interface{ Compares() []ha.Compare }
 	tests := []struct {

@@ -106,6 +106,7 @@ func (a SetStatus) Why() string {
 
 // Why implements Action.
 func (a RegisterGuest) Why() string {
+	// The guard is the node's self-fencing daemon.
 	return sid(a.Kind, a.VMID) + " is registered with the guard: " + a.Reason
 }
 

@@ -11,48 +11,48 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func (s *stage) assess() ha.Assessment {
-	return ha.Assess("n1", ha.DefaultParams(), s.view(s.actor("n1")))
+func (s *testCluster) assess() ha.Assessment {
+	return ha.Assess("n1", ha.DefaultParams(), s.view(s.node("n1")))
 }
 
-func (s *stage) forecast(nodes ...string) []ha.Forecast {
-	return ha.ForecastFailure("n1", ha.DefaultParams(), s.view(s.actor("n1")), nodes)
+func (s *testCluster) forecast(nodes ...string) []ha.Forecast {
+	return ha.ForecastFailure("n1", ha.DefaultParams(), s.view(s.node("n1")), nodes)
 }
 
 // The prediction shown to the user matches what the manager then does.
 func TestAssessmentPredictsRejectedCommands(t *testing.T) {
 	for name, c := range map[string]struct {
-		prepare func(*stage)
+		prepare func(*testCluster)
 		target  string
 		want    string
 	}{
-		"current node": {func(*stage) {}, "n1", "the guest is on n1 already"},
-		"no member":    {func(*stage) {}, "n9", "n9 is not a cluster member"},
-		"silent":       {func(s *stage) { s.die("n2"); s.run(4 * second) }, "n2", "n2 is not online"},
-		"maintenance": {func(s *stage) {
+		"current node": {func(*testCluster) {}, "n1", "the guest is on n1 already"},
+		"no member":    {func(*testCluster) {}, "n9", "n9 is not a cluster member"},
+		"silent":       {func(s *testCluster) { s.die("n2"); s.run(4 * second) }, "n2", "n2 is not online"},
+		"maintenance": {func(s *testCluster) {
 			s.store.set(model.HARequestPrefix+"n2", ha.NodeRequest{Maintenance: true})
 		}, "n2", "n2 is in maintenance mode"},
-		"disarmed": {func(s *stage) {
+		"disarmed": {func(s *testCluster) {
 			s.store.set(model.HAModeKey, ha.Mode{Disarm: ha.DisarmFreeze})
 		}, "n2", "HA is disarmed"},
-		"rule": {func(s *stage) {
+		"rule": {func(s *testCluster) {
 			s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n1,n3\n\tstrict 1\n")
 		}, "n2", "n2 is not listed in rule rule"},
-		"nothing":     {func(*stage) {}, "n3", ""},
-		"no resource": {func(s *stage) { delete(s.resources, 100) }, "n3", "the guest is not an HA resource"},
-		"locked": {func(s *stage) {
+		"nothing":     {func(*testCluster) {}, "n3", ""},
+		"no resource": {func(s *testCluster) { delete(s.resources, 100) }, "n3", "the guest is not an HA resource"},
+		"locked": {func(s *testCluster) {
 			g := s.guests[100]
 			g.Lock = "backup"
 			s.guests[100] = g
 		}, "n3", "the guest configuration is locked (backup)"},
-		"local storage": {func(s *stage) {
+		"local storage": {func(s *testCluster) {
 			g := s.guests[100]
 			g.Local = "scsi0 is the file /disk"
 			s.guests[100] = g
 		}, "n3", "the guest is tied to n1 because scsi0 is the file /disk"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newStage(t, "n1", "n2", "n3")
+			s := newTestCluster(t, "n1", "n2", "n3")
 			s.guest(100, "n1", pveconf.HAStarted)
 			s.run(second)
 			c.prepare(s)
@@ -71,7 +71,7 @@ func TestAssessmentPredictsRejectedCommands(t *testing.T) {
 }
 
 func TestAssessmentNamesBlockersAndPartners(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
 	s.guest(102, "n1", pveconf.HAStarted)
@@ -98,7 +98,7 @@ func TestAssessmentNamesBlockersAndPartners(t *testing.T) {
 
 // The plan shown to the user is the one that is executed.
 func TestForecastMatchesRecovery(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.guest(101, "n3", pveconf.HAStarted)
 	s.guest(102, "n3", pveconf.HAStarted)
@@ -114,7 +114,7 @@ func TestForecastMatchesRecovery(t *testing.T) {
 }
 
 func TestAssessmentShowsExcludedNodes(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.run(second)
 	s.store.set(model.HARequestPrefix+"n2", ha.NodeRequest{Disarm: ha.DisarmIgnore})
@@ -138,7 +138,7 @@ func TestAssessmentShowsExcludedNodes(t *testing.T) {
 
 // A drain takes local disks along, whereas HA itself does not move such a guest.
 func TestDrainTakesLocalDisksAlong(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	g := s.guests[100]
 	g.Local, g.Storages = "scsi0 is on storage own, which is not shared", append(g.Storages, "own")

@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// big returns a cluster of 256 nodes in racks of 40 with 20,000 running guests.
-func big(dead int) ha.View {
+// largeCluster returns a cluster of 256 nodes in racks of 40 with 20,000 running guests.
+func largeCluster(dead int) ha.View {
 	v := ha.View{
 		Revision: 1000, Quorate: true, LeaseValid: true, Manager: model.Manager{Node: "n255", Term: 1},
 		ManagerRevision: 5,
@@ -45,9 +45,9 @@ func big(dead int) ha.View {
 	return v
 }
 
-// bigWithRules is big with 1000 rules and automatic rebalancing.
-func bigWithRules(t testing.TB) ha.View {
-	v := big(0)
+// largeClusterWithRules is largeCluster with 1000 rules and automatic rebalancing.
+func largeClusterWithRules(t testing.TB) ha.View {
+	v := largeCluster(0)
 	var text strings.Builder
 	for i := range 1000 {
 		fmt.Fprintf(&text, "resource-affinity: apart-%d\n\tresources vm:%d,vm:%d\n\taffinity negative\n\n",
@@ -66,9 +66,9 @@ func bigWithRules(t testing.TB) ha.View {
 	return v
 }
 
-// bigInMaintenance is big with one node in maintenance, so that every guest is evaluated.
-func bigInMaintenance() ha.View {
-	v := big(0)
+// largeClusterInMaintenance is largeCluster with one node in maintenance, so that every guest is evaluated.
+func largeClusterInMaintenance() ha.View {
+	v := largeCluster(0)
 	v.Members[3].Request.Maintenance = true
 	return v
 }
@@ -91,10 +91,10 @@ func TestABigClusterRecoversOnlyTheGuestsOfLostNodes(t *testing.T) {
 		view ha.View
 		want int
 	}{
-		"healthy":     {big(0), 0},
-		"maintenance": {bigInMaintenance(), 0},
-		"rules":       {bigWithRules(t), 0},
-		"rack lost":   {big(40), 32*79 + 8*78},
+		"healthy":     {largeCluster(0), 0},
+		"maintenance": {largeClusterInMaintenance(), 0},
+		"rules":       {largeClusterWithRules(t), 0},
+		"rack lost":   {largeCluster(40), 32*79 + 8*78},
 	} {
 		if got := recoveries(tt.view); got != tt.want {
 			t.Errorf("%s: %d guests are recovered, want %d", name, got, tt.want)
@@ -103,7 +103,7 @@ func TestABigClusterRecoversOnlyTheGuestsOfLostNodes(t *testing.T) {
 }
 
 func TestAssessmentOfBigClusterHasEveryGuest(t *testing.T) {
-	if got := len(ha.Assess("n255", ha.DefaultParams(), big(0)).Cluster().Guests); got != 20_000 {
+	if got := len(ha.Assess("n255", ha.DefaultParams(), largeCluster(0)).Cluster().Guests); got != 20_000 {
 		t.Errorf("got %d guests, want 20000", got)
 	}
 }
@@ -120,19 +120,19 @@ func encoding(b *testing.B, v ha.View) func() {
 
 func BenchmarkLook(b *testing.B) {
 	for name, v := range map[string]ha.View{
-		"healthy": big(0), "maintenance": bigInMaintenance(), "rules": bigWithRules(b),
+		"healthy": largeCluster(0), "maintenance": largeClusterInMaintenance(), "rules": largeClusterWithRules(b),
 	} {
 		b.Run(name, func(b *testing.B) { testutil.Ratio(b, 12, encoding(b, v), func() { recoveries(v) }) })
 	}
 }
 
 func BenchmarkAssessment(b *testing.B) {
-	v := big(0)
+	v := largeCluster(0)
 	p := ha.Assess("n255", ha.DefaultParams(), v)
 	testutil.Ratio(b, 4, encoding(b, v), func() { p.Cluster() })
 }
 
 func BenchmarkRackDies(b *testing.B) {
-	v := big(40)
+	v := largeCluster(40)
 	testutil.Ratio(b, 70, encoding(b, v), func() { recoveries(v) })
 }

@@ -29,7 +29,7 @@ func (a Recover) Compares() []Compare {
 	return c
 }
 
-// Compares requires the intent to be unchanged.
+// Compares requires the migration record to be unchanged.
 func (a ClearIntent) Compares() []Compare {
 	return []Compare{{model.IntentPrefix + a.VMID.String(), a.Revision}}
 }
@@ -65,7 +65,8 @@ func (a Handover) Compares() []Compare {
 	}
 }
 
-// Compares requires the protection record and the configuration to be unchanged.
+// Compares requires the guest's protection record (the store's record of which node may run an HA-managed guest) and
+// the configuration to be unchanged.
 func (a RegisterGuest) Compares() []Compare {
 	return []Compare{
 		{model.ProtectedPrefix + a.VMID.String(), a.Revision},

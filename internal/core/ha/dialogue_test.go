@@ -20,8 +20,8 @@ import (
 //
 //	recover vm:100 n3→n1 [live 30 conf 100 prot 200 node 1]
 //
-// "trigger" is TriggerFence, "query" is QueryPower and "marker" is a fence marker. Reasons are omitted unless a test
-// checks them.
+// "trigger" is TriggerFence, "query" is QueryPower and "marker" is a fence marker, a file on shared storage that
+// tells a node to fence itself. Reasons are omitted unless a test checks them.
 
 // step is the Step method of either machine.
 type step func(now time.Duration, ev ha.Event) []ha.Action
@@ -91,6 +91,7 @@ func line(a ha.Action) string {
 	case ha.TakeManager:
 		return fmt.Sprintf("take manager as %s term %d [manager %d]", a.Manager.Node, a.Manager.Term, a.IfRevision)
 	case ha.FenceNode:
+		// The epoch is a counter that rises each time the node is fenced.
 		return fmt.Sprintf("fence %s epoch %d by %s [live %d]", a.Node, a.NewLive.Epoch, a.NewLive.By, a.LiveRevision)
 	case ha.Recover:
 		return fmt.Sprintf("recover %s %s→%s [live %d conf %d prot %d node %d]",
@@ -170,8 +171,9 @@ func member(name string, revision, liveRevision int64) ha.Member {
 	}
 }
 
-// guest adds a guarded HA resource with 2 GiB on nas. Its configuration has revision id, and its protection record
-// id+100.
+// guest adds an HA resource with 2 GiB on nas, which is registered with the guard (the node's self-fencing daemon). Its
+// configuration has revision id, and its protection record (the store's record of which node may run an HA-managed
+// guest) revision id+100.
 func (d *managerDialogue) guest(id model.VMID, node string, state pveconf.HAState) {
 	d.v.Guests = append(d.v.Guests, ha.Guest{
 		VMID: id, Node: node, Revision: int64(id), MemoryMiB: 2048, Storages: []string{"nas"},

@@ -8,8 +8,9 @@
 //
 // As in Proxmox VE, an HA-managed guest is also called a resource or a service. A move is a planned change of node, by
 // live migration or by relocation (stop, hand over, start). An intent is the store record of a migration in progress. A
-// guest's protection record, protected/<vmid>, names the node whose guard freezes it when the lease expires. A proof is
-// a fence device's evidence that a node can no longer write; see core/fence.
+// guest's protection record, protected/<vmid>, names the node that may run it. That node's guard (its self-fencing
+// daemon) freezes the guest when the lease expires. A proof is a fence device's evidence that a node can no longer
+// write; see core/fence.
 //
 // Invariant: safety never depends on what a state machine believes. The transaction of each action compares everything
 // that the decision was based on (see the Compares methods and DESIGN.md). So a stale view, a second manager, or an

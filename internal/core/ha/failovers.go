@@ -24,7 +24,8 @@ const (
 // all times are Unix milliseconds.
 type Failovers []Failover
 
-// Failover is one fencing of a node, and the guests that were recovered after it.
+// Failover is one fencing of a node, and the guests that were recovered after it. Epoch is the node's epoch, a counter
+// that rises each time it is fenced.
 type Failover struct {
 	Node  string `json:"node"`
 	Epoch uint64 `json:"epoch"`

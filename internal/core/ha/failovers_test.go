@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
+// A failover is identified by its node and epoch, a counter that rises each time the node is fenced.
 func TestFailoverHistoryToleratesDuplicateAndReorderedEvents(t *testing.T) {
 	var h ha.Failovers
 	for range 2 {

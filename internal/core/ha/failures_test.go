@@ -17,8 +17,8 @@ func isA[T ha.Action](a ha.Action) bool {
 	return ok
 }
 
-// failing has the matching actions fail, and returns their number so far.
-func (s *stage) failing(kind ha.FailKind, match func(node string, a ha.Action) bool) *int {
+// failActions makes the matching actions fail, and returns a counter of those failures.
+func (s *testCluster) failActions(kind ha.FailKind, match func(node string, a ha.Action) bool) *int {
 	count := new(int)
 	s.kind, s.fail = kind, func(node string, a ha.Action) string {
 		if !match(node, a) {
@@ -30,18 +30,18 @@ func (s *stage) failing(kind ha.FailKind, match func(node string, a ha.Action) b
 	return count
 }
 
-func (s *stage) heal() { s.fail = func(string, ha.Action) string { return "" } }
+func (s *testCluster) heal() { s.fail = func(string, ha.Action) string { return "" } }
 
-func (s *stage) wantReason(id model.VMID, want string) {
+func (s *testCluster) wantReason(id model.VMID, want string) {
 	s.t.Helper()
 	if got := s.status(id).Reason; !strings.Contains(got, want) {
 		s.t.Errorf("at %s: the reason of guest %s is %q, want it to contain %q", s.now, id, got, want)
 	}
 }
 
-// runningOn3 has guest 100 running on the third of three nodes.
-func runningOn3(t *testing.T, kind string) *stage {
-	s := newStage(t, "n1", "n2", "n3")
+// runningOn3 returns a cluster with guest 100 running on the third of three nodes.
+func runningOn3(t *testing.T, kind string) *testCluster {
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guests[100] = ha.Guest{VMID: 100, Kind: kind, MemoryMiB: 1024, CPUs: 1, Storages: []string{"nas"}}
 	s.resources[100], s.config[100] = pveconf.HAStarted, ha.Resource{Kind: kind, MaxRestart: 1, MaxRelocate: 1}
 	s.store.set(s.key("n3", 100), "conf")
@@ -51,24 +51,24 @@ func runningOn3(t *testing.T, kind string) *stage {
 }
 
 func TestAnActionThatKeepsFailingBacksOffAndShowsItsError(t *testing.T) {
-	die := func(s *stage) { s.die("n3") }
+	die := func(s *testCluster) { s.die("n3") }
 	for _, c := range []struct {
 		name         string
 		match        func(ha.Action) bool
-		cause        func(*stage)
+		cause        func(*testCluster)
 		shown, after string
 	}{
 		{"fence", isA[ha.FenceNode], die, "fencing n3 failed: injected failure", "vm:100 n1 started running"},
 		{"recover", isA[ha.Recover], die, "n1 failed: injected failure; recovery to n2 failed: injected failure", ""},
 		{"status", isA[ha.SetStatus], die, "", "vm:100 n1 started running"},
-		{"history", isA[ha.WriteHistory], func(s *stage) { s.resources[100] = pveconf.HAIgnored; s.die("n3") }, "", ""},
+		{"history", isA[ha.WriteHistory], func(s *testCluster) { s.resources[100] = pveconf.HAIgnored; s.die("n3") }, "", ""},
 		{
-			"register", isA[ha.RegisterGuest], func(s *stage) { s.store.set(model.ProtectedPrefix+"100", nil) },
+			"register", isA[ha.RegisterGuest], func(s *testCluster) { s.store.set(model.ProtectedPrefix+"100", nil) },
 			"injected failure", "vm:100 n3 started running",
 		},
-		{"release", isA[ha.ReleaseGuest], func(s *stage) { s.resources[100] = pveconf.HAIgnored }, "", ""},
+		{"release", isA[ha.ReleaseGuest], func(s *testCluster) { s.resources[100] = pveconf.HAIgnored }, "", ""},
 		{
-			"stop", isA[ha.Stop], func(s *stage) { s.resources[100] = pveconf.HADisabled },
+			"stop", isA[ha.Stop], func(s *testCluster) { s.resources[100] = pveconf.HADisabled },
 			"injected failure", "vm:100 n3 stopped",
 		},
 	} {
@@ -76,7 +76,7 @@ func TestAnActionThatKeepsFailingBacksOffAndShowsItsError(t *testing.T) {
 			t.Run(fmt.Sprint(c.name, kind), func(t *testing.T) {
 				s := runningOn3(t, "")
 				attempts := map[string]int{}
-				s.failing(kind, func(node string, a ha.Action) bool {
+				s.failActions(kind, func(node string, a ha.Action) bool {
 					if c.match(a) {
 						attempts[node]++
 					}
@@ -104,7 +104,7 @@ func TestAnActionThatKeepsFailingBacksOffAndShowsItsError(t *testing.T) {
 func TestARecoveryThatFailsToOneNodeGoesToAnother(t *testing.T) {
 	for _, kind := range []ha.FailKind{ha.FailOther, ha.FailConflict} {
 		s := runningOn3(t, "")
-		s.failing(kind, func(_ string, a ha.Action) bool { m, ok := a.(ha.Recover); return ok && m.To == "n1" })
+		s.failActions(kind, func(_ string, a ha.Action) bool { m, ok := a.(ha.Recover); return ok && m.To == "n1" })
 		s.die("n3")
 		s.run(15 * time.Second)
 		s.wantGuests("vm:100 n2 started running")
@@ -113,13 +113,13 @@ func TestARecoveryThatFailsToOneNodeGoesToAnother(t *testing.T) {
 
 func TestAnEarlierSeriesOfFailuresDoesNotDelayARecovery(t *testing.T) {
 	s := runningOn3(t, "")
-	s.failing(ha.FailConflict, func(_ string, a ha.Action) bool { return isA[ha.FenceNode](a) })
+	s.failActions(ha.FailConflict, func(_ string, a ha.Action) bool { return isA[ha.FenceNode](a) })
 	s.die("n3")
 	s.run(time.Minute)
 	s.boot("n3")
 	s.run(15 * time.Second)
 	once := 0
-	s.failing(ha.FailConflict, func(_ string, a ha.Action) bool {
+	s.failActions(ha.FailConflict, func(_ string, a ha.Action) bool {
 		if isA[ha.FenceNode](a) {
 			once++
 		}
@@ -132,7 +132,7 @@ func TestAnEarlierSeriesOfFailuresDoesNotDelayARecovery(t *testing.T) {
 
 func TestAStartThatAlwaysConflictsOnOneNodeGoesToAnother(t *testing.T) {
 	s := runningOn3(t, "")
-	s.failing(ha.FailConflict, func(node string, a ha.Action) bool { return isA[ha.Start](a) && node == "n1" })
+	s.failActions(ha.FailConflict, func(node string, a ha.Action) bool { return isA[ha.Start](a) && node == "n1" })
 	s.die("n3")
 	s.run(20 * time.Second)
 	s.wantReason(100, "start postponed: injected failure")
@@ -150,7 +150,7 @@ func TestConflictingRelocationIsAbandonedAndGuestRuns(t *testing.T) {
 		{ha.CommandMigrate, isA[ha.Migrate]},
 	} {
 		s := runningOn3(t, "")
-		attempts := s.failing(ha.FailConflict, func(_ string, a ha.Action) bool { return c.match(a) })
+		attempts := s.failActions(ha.FailConflict, func(_ string, a ha.Action) bool { return c.match(a) })
 		s.command(100, ha.Command{Kind: c.command, Target: "n2"})
 		s.run(15 * time.Second)
 		s.wantGuests("vm:100 n3 started running")
@@ -161,9 +161,9 @@ func TestConflictingRelocationIsAbandonedAndGuestRuns(t *testing.T) {
 	}
 }
 
-// declining has nodes decline every planned move.
-func (s *stage) declining(nodes ...string) *int {
-	return s.failing(ha.FailRefused, func(_ string, a ha.Action) bool {
+// declineMoves makes the nodes decline every planned move.
+func (s *testCluster) declineMoves(nodes ...string) *int {
+	return s.failActions(ha.FailRefused, func(_ string, a ha.Action) bool {
 		stop, _ := a.(ha.Stop)
 		migrate, _ := a.(ha.Migrate)
 		return slices.Contains(nodes, stop.Target) || slices.Contains(nodes, migrate.Target)
@@ -173,7 +173,7 @@ func (s *stage) declining(nodes ...string) *int {
 func TestAGuestThatOneTargetDeclinesGoesToTheNextAtOnce(t *testing.T) {
 	for _, kind := range []string{"", ha.KindContainer} {
 		s := runningOn3(t, kind)
-		s.declining("n1")
+		s.declineMoves("n1")
 		s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
 		s.run(time.Second)
 		s.wantGuests(s.sid(100) + " n2 started running")
@@ -184,15 +184,15 @@ func TestAGuestThatOneTargetDeclinesGoesToTheNextAtOnce(t *testing.T) {
 }
 
 func TestAGuestThatAllTargetsDeclineIsNeverStopped(t *testing.T) {
-	for name, cause := range map[string]func(*stage){
-		"maintenance": func(s *stage) { s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true}) },
-		"shutdown":    func(s *stage) { s.policy.Shutdown = ha.ShutdownMigrate; s.shutDown("n3", ha.NodeReboot) },
-		"rule":        func(s *stage) { s.setRules("node-affinity: home\n\tresources ct:100\n\tnodes n1,n2\n") },
-		"storage":     func(s *stage) { s.store.set(model.HAHealthPrefix+"n3", ha.NodeHealth{Lost: []string{"nas"}}) },
+	for name, cause := range map[string]func(*testCluster){
+		"maintenance": func(s *testCluster) { s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true}) },
+		"shutdown":    func(s *testCluster) { s.policy.Shutdown = ha.ShutdownMigrate; s.shutDown("n3", ha.NodeReboot) },
+		"rule":        func(s *testCluster) { s.setRules("node-affinity: home\n\tresources ct:100\n\tnodes n1,n2\n") },
+		"storage":     func(s *testCluster) { s.store.set(model.HAHealthPrefix+"n3", ha.NodeHealth{Lost: []string{"nas"}}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := runningOn3(t, ha.KindContainer)
-			attempts := s.declining("n1", "n2")
+			attempts := s.declineMoves("n1", "n2")
 			cause(s)
 			s.run(100 * time.Second)
 			s.wantGuests("ct:100 n3 started running")
@@ -200,11 +200,11 @@ func TestAGuestThatAllTargetsDeclineIsNeverStopped(t *testing.T) {
 			if slices.Contains(s.log, "stop ct:100 on n3") || *attempts > 14 {
 				t.Errorf("%d attempts: %v", *attempts, s.log)
 			}
-			progress := ha.Assess("n3", ha.DefaultParams(), s.view(s.actor("n3"))).Progress(100, "")
+			progress := ha.Assess("n3", ha.DefaultParams(), s.view(s.node("n3"))).Progress(100, "")
 			if progress.Stuck == "" || progress.Down != "" {
 				t.Errorf("progress: %+v", progress)
 			}
-			s.declining("n1")
+			s.declineMoves("n1")
 			s.run(31 * time.Second)
 			s.wantGuests("ct:100 n2 started running")
 		})
@@ -216,15 +216,15 @@ func TestAMigrationThatFailbackWouldUndoIsRefused(t *testing.T) {
 		"run `sauh ha set vm:100 --failback=false` first, or change the rule"
 	for _, c := range []struct {
 		name, nodes string
-		change      func(*stage)
+		change      func(*testCluster)
 		want        string
 	}{
-		{"a lower priority", "n3:2,n2:1", func(*stage) {}, refusal},
-		{"outside the rule", "n3", func(*stage) {}, refusal},
-		{"the same priority", "n2,n3", func(*stage) {}, ""},
-		{"without failback", "n3", func(s *stage) { s.config[100] = ha.Resource{NoFailback: true} }, ""},
-		{"stopped", "n3", func(s *stage) { s.resources[100] = pveconf.HAStopped; s.run(time.Second) }, ""},
-		{"the preferred node is in maintenance", "n3", func(s *stage) {
+		{"a lower priority", "n3:2,n2:1", func(*testCluster) {}, refusal},
+		{"outside the rule", "n3", func(*testCluster) {}, refusal},
+		{"the same priority", "n2,n3", func(*testCluster) {}, ""},
+		{"without failback", "n3", func(s *testCluster) { s.config[100] = ha.Resource{NoFailback: true} }, ""},
+		{"stopped", "n3", func(s *testCluster) { s.resources[100] = pveconf.HAStopped; s.run(time.Second) }, ""},
+		{"the preferred node is in maintenance", "n3", func(s *testCluster) {
 			s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
 		}, ""},
 	} {
@@ -232,7 +232,7 @@ func TestAMigrationThatFailbackWouldUndoIsRefused(t *testing.T) {
 			s := runningOn3(t, "")
 			s.setRules("node-affinity: home\n\tresources vm:100\n\tnodes " + c.nodes + "\n")
 			c.change(s)
-			if got := ha.Assess("n1", ha.DefaultParams(), s.view(s.actor("n1"))).WhyHAReverts(100,
+			if got := ha.Assess("n1", ha.DefaultParams(), s.view(s.node("n1"))).WhyHAReverts(100,
 				"n2"); got != c.want {
 				t.Errorf("got %q, want %q", got, c.want)
 			}

@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// probe is what the manager has learned about a node from its fence devices.
-type probe struct {
+// fenceProgress is what the manager has learned about a node from its fence devices.
+type fenceProgress struct {
 	revision    int64         // of the liveness record that the results refer to
 	renewed     bool          // lastRenewal is known
 	lastRenewal time.Duration // when the last renewal arrived here
@@ -35,7 +35,7 @@ type methodState struct {
 	guests        []model.VMID  // the guests that a blocklist proof covers
 }
 
-func (q *probe) of(method string) *methodState {
+func (q *fenceProgress) of(method string) *methodState {
 	t := q.methods[method]
 	if t == nil {
 		t = &methodState{}
@@ -59,18 +59,18 @@ func (p fenceProof) describe(node string) string {
 
 // trackLiveness records the signs of life in the view, and discards the fence results that they invalidate.
 func (s *State) trackLiveness(now time.Duration) {
-	s.trackLosses(now)
-	for name := range s.probes {
-		s.probes[name].lastContact = -1
+	s.trackStorageLosses(now)
+	for name := range s.fenceProgress {
+		s.fenceProgress[name].lastContact = -1
 	}
 	for _, m := range s.view.Members {
 		if m.Name == s.self || len(m.Fencing) == 0 {
 			continue
 		}
-		q := s.probes[m.Name]
+		q := s.fenceProgress[m.Name]
 		if q == nil {
-			q = &probe{methods: make(map[string]*methodState)}
-			s.probes[m.Name] = q
+			q = &fenceProgress{methods: make(map[string]*methodState)}
+			s.fenceProgress[m.Name] = q
 		}
 		q.lastContact = now - m.SinceContact
 		if q.revision != m.LiveRevision && !m.Live.Fenced {
@@ -84,9 +84,9 @@ func (s *State) trackLiveness(now time.Duration) {
 			t.invalidate(q.lastContact)
 		}
 	}
-	for name, q := range s.probes {
+	for name, q := range s.fenceProgress {
 		if q.lastContact == -1 {
-			delete(s.probes, name)
+			delete(s.fenceProgress, name)
 		}
 	}
 }
@@ -112,7 +112,7 @@ func (t *methodState) invalidate(lastContact time.Duration) {
 func (s *State) onFenceResult(now time.Duration, ev FenceResult) (next time.Duration, proved bool) {
 	switch a := ev.Action.(type) {
 	case QueryPower:
-		if q := s.probes[a.Node]; q != nil {
+		if q := s.fenceProgress[a.Node]; q != nil {
 			return s.onPowerState(now, q, q.of(a.Method), ev)
 		}
 	case TriggerFence:
@@ -126,7 +126,7 @@ func (s *State) onFenceResult(now time.Duration, ev FenceResult) (next time.Dura
 
 // onPowerState records a power state. Being off for Params.ConfirmOff is a proof.
 func (s *State) onPowerState(
-	now time.Duration, q *probe, t *methodState, ev FenceResult,
+	now time.Duration, q *fenceProgress, t *methodState, ev FenceResult,
 ) (next time.Duration, proved bool) {
 	t.next, t.failures = now+s.p.QueryInterval, 0
 	switch {
@@ -149,11 +149,11 @@ func (s *State) onPowerState(
 func (s *State) fenceFailed(now time.Duration, ev ActionFailed) {
 	switch a := ev.Action.(type) {
 	case QueryPower:
-		if q := s.probes[a.Node]; q != nil {
+		if q := s.fenceProgress[a.Node]; q != nil {
 			q.of(a.Method).queryFailed(now, ev.Reason, s.p)
 		}
 	case TriggerFence:
-		if q := s.probes[a.Node]; q != nil && ev.Kind == FailOther {
+		if q := s.fenceProgress[a.Node]; q != nil && ev.Kind == FailOther {
 			q.of(a.Method).triggerFailed = true
 		}
 	}
@@ -193,7 +193,7 @@ func ErrorClass(s string) string {
 // onTriggered records a successful TriggerFence and returns the method's state. It returns nil if the node has shown a
 // sign of life since the action was issued: the node is back, and even a confirmed blocklist entry proves nothing.
 func (s *State) onTriggered(a TriggerFence) *methodState {
-	q := s.probes[a.Node]
+	q := s.fenceProgress[a.Node]
 	if q == nil {
 		return nil
 	}
@@ -210,7 +210,7 @@ func (s *State) onTriggered(a TriggerFence) *methodState {
 
 // proof returns the best valid proof for n, preferring a power-off, and the guests that blocklist proofs cover.
 func (d *decision) proof(n *node) (best fenceProof, blocklisted []model.VMID) {
-	q := d.probes[n.Name]
+	q := d.fenceProgress[n.Name]
 	if q == nil {
 		return fenceProof{}, nil
 	}
@@ -229,11 +229,12 @@ func (d *decision) proof(n *node) (best fenceProof, blocklisted []model.VMID) {
 	return best, blocklisted
 }
 
-// probeNodes queries the fence devices of unresponsive nodes, and triggers them if guests are waiting for recovery.
-func (d *decision) probeNodes(p plan) {
+// queryFenceDevices queries the fence devices of unresponsive nodes, and triggers them if guests are waiting for
+// recovery.
+func (d *decision) queryFenceDevices(p plan) {
 	for _, name := range d.names {
 		n := d.nodes[name]
-		q := d.probes[name]
+		q := d.fenceProgress[name]
 		if q == nil || n.disarm != Armed || n.frozen != "" || n.Live.CleanShutdown || n.LiveRevision == 0 ||
 			p.toRecover[name] == 0 {
 			continue
@@ -244,14 +245,15 @@ func (d *decision) probeNodes(p plan) {
 			}
 			continue
 		}
+		// An unguarded node has a guest that self-fencing does not stop, so only a power-off allows its recovery.
 		if n.powerOff || n.TakeoverAllowed && !p.unguarded[name] && n.Live.Covers == "" {
 			continue
 		}
-		d.probeNode(n, q, p.lost[name])
+		d.queryFenceDevicesOf(n, q, p.lost[name])
 	}
 }
 
-func (d *decision) probeNode(n *node, q *probe, lost []recoveryChoice) {
+func (d *decision) queryFenceDevicesOf(n *node, q *fenceProgress, lost []recoveryChoice) {
 	if n.sinceContact < d.p.FenceDelay {
 		d.wakeIn(d.p.FenceDelay - n.sinceContact) // regardless of the queries' results and backoff
 	}
@@ -309,7 +311,7 @@ func (m FenceMethod) helps(lost []recoveryChoice) bool {
 
 // earlierMethodsExhausted reports whether every method of a lower order has failed or has left guests uncovered.
 // Methods that are unusable, or cannot help these guests, are skipped.
-func (d *decision) earlierMethodsExhausted(n *node, q *probe, m FenceMethod, lost []recoveryChoice) bool {
+func (d *decision) earlierMethodsExhausted(n *node, q *fenceProgress, m FenceMethod, lost []recoveryChoice) bool {
 	for _, first := range n.Fencing {
 		if first.Order >= m.Order || !first.Usable || !first.helps(lost) {
 			continue

@@ -15,8 +15,8 @@ import (
 var bmc = []ha.FenceMethod{{Name: "ipmi", Usable: true}}
 
 func TestPoweredOffNodeIsRecoveredInSeconds(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
-	s.fencing, s.bmc = bmc, func(node string) bool { return !s.actor(node).up }
+	s := newTestCluster(t, "n1", "n2", "n3")
+	s.fencing, s.bmc = bmc, func(node string) bool { return !s.node(node).up }
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	s.die("n3")
@@ -26,11 +26,11 @@ func TestPoweredOffNodeIsRecoveredInSeconds(t *testing.T) {
 }
 
 func TestHungNodeIsPoweredOffAndVerified(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
-	s.fencing, s.bmc = bmc, func(string) bool { return len(s.actor("n3").running) == 0 }
+	s := newTestCluster(t, "n1", "n2", "n3")
+	s.fencing, s.bmc = bmc, func(string) bool { return len(s.node("n3").running) == 0 }
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
-	s.actor("n3").up = false // it hangs, but its guest keeps running
+	s.node("n3").up = false // it hangs, but its guest keeps running
 	s.run(5900 * time.Millisecond)
 	s.wantLog("start vm:100 on n3")
 	s.run(1500 * time.Millisecond)
@@ -38,11 +38,11 @@ func TestHungNodeIsPoweredOffAndVerified(t *testing.T) {
 }
 
 func TestNodeWithoutRecoverableGuestsIsNotQueriedOrFenced(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.fencing, s.bmc = bmc, func(string) bool { t.Error("the BMC was queried"); return false }
 	s.guest(100, "n3", pveconf.HADisabled)
 	s.run(second)
-	s.actor("n3").up = false
+	s.node("n3").up = false
 	s.run(20 * second)
 	s.wantLog()
 }
@@ -85,6 +85,7 @@ func TestPowerOffNeedsTwoSeparateReadings(t *testing.T) {
 	d.send(ha.Tick{}, "query n3 ipmi", "wake 2.6s")
 	d.powerResult(true, "wake 2.5s")
 	d.noContact(2500 * time.Millisecond)
+	// Fencing raises n3's epoch (its fencing counter) to 5.
 	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3")
 	d.reason("fence n3", "n3 is fenced: ipmi reports that n3 is powered off")
 }
@@ -329,6 +330,7 @@ func TestNewManagerWaitsOneLeaseAfterBlocklisting(t *testing.T) {
 
 func TestUnguardedGuestIsRecoveredAfterPowerOff(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
+	// Without a protection record, the guest is not registered for self-fencing and may run after the lease expires.
 	delete(d.v.Protected, 100)
 	d.fenced("n3", 1001)
 	m := d.member("n3")

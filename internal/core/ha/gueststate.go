@@ -44,7 +44,7 @@ type guestState struct {
 }
 
 // withinLockTimeout records when a lock was first seen, and reports whether LockTimeout has yet to pass. Until then,
-// the holder may be a QEMU that a guard is about to kill.
+// the holder may be a QEMU that a fenced node's guard (its self-fencing daemon) is about to kill.
 func (t *guestState) withinLockTimeout(now time.Duration, p Params) bool {
 	if !t.locked {
 		t.locked, t.lockedAt = true, now

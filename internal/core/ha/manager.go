@@ -12,21 +12,21 @@ import (
 // Everything important is in the store, so a new manager can decide from its first view. The zero value is not usable;
 // see [New].
 type State struct {
-	self         string
-	p            Params
-	view         View
-	seen         time.Duration // when view arrived
-	ready        bool          // a view has arrived
-	tracker      actionTracker
-	next         time.Duration // the last wake, 0 for none
-	wasActive    bool          // this is the active manager
-	since        time.Duration // when it became active
-	probes       map[string]*probe
-	waits        map[model.VMID]wait
-	moveAttempts map[model.VMID]moveAttempts
-	sentBack     map[model.VMID]string // see sendBack
-	balancer     place.Balancer
-	losses       map[storageLoss]lossState
+	self          string
+	p             Params
+	view          View
+	seen          time.Duration // when view arrived
+	ready         bool          // a view has arrived
+	tracker       actionTracker
+	next          time.Duration // the last wake, 0 for none
+	wasActive     bool          // this is the active manager
+	since         time.Duration // when it became active
+	fenceProgress map[string]*fenceProgress
+	waits         map[model.VMID]wait
+	moveAttempts  map[model.VMID]moveAttempts
+	sentBack      map[model.VMID]string // see sendBack
+	balancer      place.Balancer
+	storageLosses map[storageLoss]lossState
 }
 
 // moveAttempts counts this manager's requests to move a guest off node, and has the time of the last one.
@@ -45,7 +45,7 @@ type wait struct {
 // New returns the manager for the node self.
 func New(self string, p Params) State {
 	return State{
-		self: self, p: p, tracker: newActionTracker(), probes: make(map[string]*probe),
+		self: self, p: p, tracker: newActionTracker(), fenceProgress: make(map[string]*fenceProgress),
 		waits: make(map[model.VMID]wait), moveAttempts: make(map[model.VMID]moveAttempts),
 		sentBack: make(map[model.VMID]string),
 	}
@@ -206,7 +206,7 @@ func (d *decision) manage() {
 	d.clearIntents()
 	d.countMoves()
 	plan := d.plan()
-	d.probeNodes(plan)
+	d.queryFenceDevices(plan)
 	for _, name := range d.names {
 		if n := d.nodes[name]; n.takeover && !n.Live.Fenced {
 			d.fenceNode(n, plan.lost[name], plan.blockedGuest[name])

@@ -22,6 +22,7 @@ func TestManagerFencesUnresponsiveNodeAndRecoversGuests(t *testing.T) {
 
 	d.now = 11 * time.Second
 	d.unresponsive("n3", 11*time.Second)
+	// Fencing raises n3's epoch (its fencing counter) to 5.
 	d.view("fence n3 epoch 5 by n1 [live 30]", "status vm:100 fence on n3", "status vm:101 fence on n3")
 	d.reason("fence n3", "n3 is fenced: n3 was unresponsive for a whole lease")
 
@@ -166,6 +167,7 @@ func TestManagerReportsUnguardedGuest(t *testing.T) {
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.guest(101, "n3", pveconf.HAStarted)
 	d.guest(102, "n3", pveconf.HAStarted)
+	// Without a protection record, the guest is not registered with the guard (the node's self-fencing daemon).
 	delete(d.v.Protected, 101)
 	d.v.Protected[102] = ha.Protected{Node: "n2", Revision: 202}
 	d.unresponsive("n3", time.Minute)

@@ -10,11 +10,11 @@ import (
 )
 
 func TestARecoveryWaitsForABridgeButNotForAHealthyNetwork(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.edit(100, func(g *ha.Guest) { g.Networks = []string{"lab"} })
 	fault := func(node string, missing bool) {
-		s.actor(node).member.NetworkFaults = map[string]place.NetworkFault{
+		s.node(node).member.NetworkFaults = map[string]place.NetworkFault{
 			"lab": {Reason: node + " lacks lab", Missing: missing},
 		}
 	}

@@ -112,7 +112,7 @@ func (d *decision) assessTakeover(n *node) {
 // leaseExpired reports whether a fenced node's lease has expired. It relies on no renewal being later than the fencing.
 func (d *decision) leaseExpired(n *node) bool {
 	since := n.sinceRenewal // since the fenced record arrived
-	if q := d.probes[n.Name]; q != nil && q.renewed {
+	if q := d.fenceProgress[n.Name]; q != nil && q.renewed {
 		since = max(since, d.now-q.lastRenewal)
 	}
 	if since < d.p.TakeoverDelay {

@@ -166,7 +166,7 @@ func (d *decision) admitsSequentially() bool {
 	return d.view.Policy.Tolerate > 0 || d.view.Policy.RebalanceOnStart
 }
 
-// target returns the node to which g is moving according to its intent, status or pending status, or "".
+// target returns the node to which g is moving according to its migration record, status or pending status, or "".
 func (d *decision) target(g Guest, st StatusRecord) string {
 	if a, ok := d.tracker.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()).(SetStatus); ok &&
 		a.IfRevision >= st.Revision {

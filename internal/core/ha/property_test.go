@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// tracked is a world that counts events, so that the test can check its coverage.
-type tracked struct {
+// countingWorld is a world that counts events, so that the test can check its coverage.
+type countingWorld struct {
 	*world
 	late                                          []ha.Action // already executed, and delivered a second time
 	fences, recoveries, cleared, commits, refused int
@@ -19,7 +19,7 @@ type tracked struct {
 }
 
 // execute checks, at the moment when an action commits, that it was allowed.
-func (w *tracked) execute(rt *rapid.T, a ha.Action, commit func() bool) {
+func (w *countingWorld) execute(rt *rapid.T, a ha.Action, commit func() bool) {
 	before := w.store.kv
 	committed := commit()
 	if !committed {
@@ -54,7 +54,7 @@ func (w *tracked) execute(rt *rapid.T, a ha.Action, commit func() bool) {
 	}
 }
 
-func (w *tracked) answerNext(rt *rapid.T, d *managerAgent) {
+func (w *countingWorld) answerNext(rt *rapid.T, d *managerAgent) {
 	if len(d.queue) == 0 {
 		return
 	}
@@ -70,7 +70,7 @@ func (w *tracked) answerNext(rt *rapid.T, d *managerAgent) {
 	})
 }
 
-func (w *tracked) actions() map[string]func(*rapid.T) {
+func (w *countingWorld) actions() map[string]func(*rapid.T) {
 	node := func(rt *rapid.T) *machine { return rapid.SampledFrom(w.machines).Draw(rt, "node") }
 	guest := func(rt *rapid.T) model.VMID { return rapid.SampledFrom(w.guests).Draw(rt, "guest") }
 	anyManager := func(rt *rapid.T) *managerAgent { return rapid.SampledFrom(w.managers).Draw(rt, "manager") }
@@ -136,14 +136,14 @@ func (w *tracked) actions() map[string]func(*rapid.T) {
 
 // handOverLate stops a guest that a stale view says must move, and hands it over now, later or twice. The guest does
 // not start in between, because the agent holds its lock.
-func (w *tracked) handOverLate(rt *rapid.T, m *machine) {
+func (w *countingWorld) handOverLate(rt *rapid.T, m *machine) {
 	seen := w.store.revision - rapid.Int64Range(0, min(5, w.store.revision)).Draw(rt, "view lag")
 	for _, id := range w.guests {
 		w.handOverOne(rt, m, id, seen)
 	}
 }
 
-func (w *tracked) handOverOne(rt *rapid.T, m *machine, id model.VMID, seen int64) {
+func (w *countingWorld) handOverOne(rt *rapid.T, m *machine, id model.VMID, seen int64) {
 	a, ok := w.handOver(m, id, seen)
 	if !ok {
 		return
@@ -156,7 +156,7 @@ func (w *tracked) handOverOne(rt *rapid.T, m *machine, id model.VMID, seen int64
 }
 
 // maintain requests maintenance mode, runs the managers, and lets the node execute what they have written so far.
-func (w *tracked) maintain(rt *rapid.T, m *machine) {
+func (w *countingWorld) maintain(rt *rapid.T, m *machine) {
 	w.store.set(model.HARequestPrefix+m.name, ha.NodeRequest{Maintenance: true})
 	for _, d := range w.managers {
 		w.sendView(d, w.store.revision)
@@ -169,20 +169,20 @@ func (w *tracked) maintain(rt *rapid.T, m *machine) {
 }
 
 // pass lets one lease pass, during which some nodes do not renew.
-func (w *tracked) pass(rt *rapid.T) {
+func (w *countingWorld) pass(rt *rapid.T) {
 	unresponsive := rapid.SampledFrom(w.machines).Draw(rt, "silent")
 	for range 11 {
 		w.now += time.Second
-		w.beatAllBut(unresponsive)
+		w.renewAllExcept(unresponsive)
 	}
 }
 
 // renewTwo renews the leases of two nodes at once.
-func (w *tracked) renewTwo(rt *rapid.T) {
-	w.beatAllBut(rapid.SampledFrom(w.machines).Draw(rt, "silent"))
+func (w *countingWorld) renewTwo(rt *rapid.T) {
+	w.renewAllExcept(rapid.SampledFrom(w.machines).Draw(rt, "silent"))
 }
 
-func (w *tracked) beatAllBut(unresponsive *machine) {
+func (w *countingWorld) renewAllExcept(unresponsive *machine) {
 	for _, m := range w.machines {
 		if m != unresponsive && !m.off {
 			w.renew(m)
@@ -196,13 +196,13 @@ func (w *tracked) beatAllBut(unresponsive *machine) {
 	}
 }
 
-func (w *tracked) arrive(rt *rapid.T, m *machine) {
+func (w *countingWorld) arrive(rt *rapid.T, m *machine) {
 	if len(m.sent) > 0 {
 		w.deliver(m, rapid.IntRange(0, len(m.sent)-1).Draw(rt, "renewal"))
 	}
 }
 
-func (w *tracked) powerOff(rt *rapid.T, m *machine) {
+func (w *countingWorld) powerOff(rt *rapid.T, m *machine) {
 	if rapid.IntRange(0, 4).Draw(rt, "really") == 0 {
 		m.off = true
 		clear(m.running)
@@ -210,14 +210,14 @@ func (w *tracked) powerOff(rt *rapid.T, m *machine) {
 }
 
 // migrate runs a migration to completion.
-func (w *tracked) migrate(to *machine, id model.VMID) {
+func (w *countingWorld) migrate(to *machine, id model.VMID) {
 	w.announce(to, id)
 	w.complete(to, id)
 	w.tryCommit(to, id)
 }
 
 // onWaiting applies do to one of the guests with an incoming migration.
-func (w *tracked) onWaiting(rt *rapid.T, do func(*machine, model.VMID)) {
+func (w *countingWorld) onWaiting(rt *rapid.T, do func(*machine, model.VMID)) {
 	for _, m := range w.machines {
 		for _, id := range w.guests {
 			if _, ok := m.incoming[id]; ok && rapid.Bool().Draw(rt, "this") {
@@ -227,7 +227,7 @@ func (w *tracked) onWaiting(rt *rapid.T, do func(*machine, model.VMID)) {
 	}
 }
 
-func (w *tracked) tryCommit(m *machine, id model.VMID) {
+func (w *countingWorld) tryCommit(m *machine, id model.VMID) {
 	before := w.store.revision
 	w.commit(m, id)
 	if w.store.revision != before {
@@ -236,7 +236,7 @@ func (w *tracked) tryCommit(m *machine, id model.VMID) {
 }
 
 // converge runs for half a minute with n3 dead and all else healthy, and expects all guests to be elsewhere.
-func (w *tracked) converge(rt *rapid.T) {
+func (w *countingWorld) converge(rt *rapid.T) {
 	dead := w.machine("n3")
 	dead.off = true
 	clear(dead.running)
@@ -249,7 +249,7 @@ func (w *tracked) converge(rt *rapid.T) {
 	for range 300 {
 		w.now += 100 * time.Millisecond
 		if w.now%time.Second < 100*time.Millisecond {
-			w.beatAllBut(dead)
+			w.renewAllExcept(dead)
 		}
 		for _, d := range w.managers {
 			w.sendView(d, w.store.revision)
@@ -274,9 +274,9 @@ func (w *tracked) converge(rt *rapid.T) {
 }
 
 func TestTwoManagersWithStaleViewsNeverCreateTwoOwners(t *testing.T) {
-	var total tracked
+	var total countingWorld
 	rapid.Check(t, func(rt *rapid.T) {
-		w := &tracked{world: newWorld()}
+		w := &countingWorld{world: newWorld()}
 		for _, m := range w.machines {
 			for _, id := range w.guests {
 				w.start(m, id)

@@ -69,7 +69,8 @@ func (w *Worker) inOrder() []Guest {
 }
 
 // release deletes the protection records of guests whose configuration was moved away manually. The new owner waits for
-// that.
+// that. A protection record states that a guest is registered with this node's guard (its self-fencing daemon), so that
+// no other node may run it until this node's lease expires.
 func (w *Worker) release(o *outbox, mine map[model.VMID]bool) {
 	if w.view.Members == nil {
 		return
@@ -387,8 +388,10 @@ func startReason(t guestState) string {
 	return "the requested state is started"
 }
 
-// fenceMarkers returns a marker for every fenced node, because a frozen QEMU on any of them may hold the image lock. A
-// node that has registered again has no such process, and ignores a marker with its current epoch.
+// fenceMarkers returns a fence marker (a file on shared storage that tells a node to fence itself, like SBD's poison
+// pill) for every fenced node, because a frozen QEMU on any of them may hold the image lock. A node that has registered
+// again has no such process, and ignores a marker with its current epoch (a counter that rises each time the node is
+// fenced).
 func (w *Worker) fenceMarkers() []FenceMarker {
 	var out []FenceMarker
 	for _, node := range slices.Sorted(maps.Keys(w.view.Fenced)) {

@@ -195,8 +195,8 @@ type Mode struct {
 	Since  int64  `json:"since,omitempty"`
 }
 
-// Disarm is how guests are treated while HA is disarmed. In both modes, they are released from the guard and no node is
-// fenced for them.
+// Disarm is how guests are treated while HA is disarmed. In both modes, they are released from the guard (the node's
+// self-fencing daemon) and no node is fenced for them.
 type Disarm string
 
 // The ways to disarm.

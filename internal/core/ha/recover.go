@@ -12,8 +12,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// clearIntents ends the migrations whose source or target is fenced, or was fenced since the migration began. DESIGN.md
-// explains why deleting the intent is safe.
+// clearIntents aborts the migrations whose source or target is fenced, or was fenced since the migration began, which
+// its higher epoch (fencing counter) shows. DESIGN.md explains why deleting the intent, the store's record of the
+// migration, is safe.
 func (d *decision) clearIntents() {
 	for _, id := range slices.Sorted(maps.Keys(d.view.Intents)) {
 		in := d.view.Intents[id]
@@ -49,11 +50,11 @@ type plan struct {
 	// disabled are the disabled resources of lost nodes, whose workers cannot report them as stopped.
 	disabled []Guest
 	// toRecover counts each node's guests that need recovery. unguarded marks the nodes with such a guest that was not
-	// under the guard.
+	// registered with the guard (the node's self-fencing daemon), and so may keep running after the lease expires.
 	toRecover map[string]int
 	unguarded map[string]bool
 	// blockedGuest maps a failed node to a guest that another node owns, but cannot start until fencing invalidates the
-	// failed node's protection record.
+	// failed node's protection record (the store's record of which node may run an HA-managed guest).
 	blockedGuest map[string]string
 }
 

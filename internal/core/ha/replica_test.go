@@ -87,6 +87,7 @@ func TestReplicatedGuestIsGuarded(t *testing.T) {
 	d.guest(100, pveconf.HAStarted)
 	d.v.Guests[0].Local = "virtio0 is on storage tank, which is not shared"
 	d.v.Processes[100] = ha.Process{}
+	// Without a protection record, the guest is not registered for self-fencing yet.
 	delete(d.v.Protected, 100)
 	d.view()
 	d.v.Guests[0].Replicas = &ha.Replicas{}

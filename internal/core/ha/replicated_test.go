@@ -11,9 +11,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// replicatedStage runs guest 100 on n1 with a replica on n3. Without the replica, n2 would be chosen.
-func replicatedStage(t *testing.T, change func(g *ha.Guest)) *stage {
-	s := newStage(t, "n1", "n2", "n3")
+// replicatedCluster runs guest 100 on n1 with a replica on n3. Without the replica, n2 would be chosen.
+func replicatedCluster(t *testing.T, change func(g *ha.Guest)) *testCluster {
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.edit(100, func(g *ha.Guest) {
 		g.Local, g.Storages = "scsi0 is on storage tank, which is not shared", []string{"nas", "tank"}
@@ -33,18 +33,18 @@ func replicatedStage(t *testing.T, change func(g *ha.Guest)) *stage {
 	return s
 }
 
-func (s *stage) edit(id model.VMID, change func(g *ha.Guest)) {
+func (s *testCluster) edit(id model.VMID, change func(g *ha.Guest)) {
 	g := s.guests[id]
 	change(&g)
 	s.guests[id] = g
 }
 
-func (s *stage) maintain(node string, on bool) {
+func (s *testCluster) maintain(node string, on bool) {
 	s.store.set(model.HARequestPrefix+node, ha.NodeRequest{Maintenance: on})
 }
 
 func TestReplicatedGuestMigratesToReplicaAndReturnsAfterJobReversal(t *testing.T) {
-	s := replicatedStage(t, nil)
+	s := replicatedCluster(t, nil)
 	s.maintain("n1", true)
 	s.run(second)
 	s.wantLog("vm:100 n1→n3")
@@ -63,7 +63,7 @@ func TestAReplicatedGuestMovesOnlyToItsReplicaOnRequest(t *testing.T) {
 		ha.CommandMigrate:  {"vm:100 n1→n3"},
 		ha.CommandRelocate: {"stop vm:100 on n1", "vm:100 n1→n3", "start vm:100 on n3"},
 	} {
-		s := replicatedStage(t, nil)
+		s := replicatedCluster(t, nil)
 		s.command(100, ha.Command{Kind: kind, Target: "n2"})
 		s.run(second)
 		s.wantLog("refused vm:100: n2 has no current replica of the guest's local disks; choose n3")
@@ -74,7 +74,7 @@ func TestAReplicatedGuestMovesOnlyToItsReplicaOnRequest(t *testing.T) {
 }
 
 func TestStatusReportsMissingReplica(t *testing.T) {
-	s := replicatedStage(t, func(g *ha.Guest) {
+	s := replicatedCluster(t, func(g *ha.Guest) {
 		g.Replicas, g.ReplicaNodes, g.NoReplica = nil, nil, "no other node has a replica"
 	})
 	const why = "the guest is tied to n1 because scsi0 is on storage tank, which is not shared, " +
@@ -90,7 +90,7 @@ func TestStatusReportsMissingReplica(t *testing.T) {
 }
 
 func TestAReplicatedGuestStaysWhileItsReplicaIsUnavailable(t *testing.T) {
-	s := replicatedStage(t, nil)
+	s := replicatedCluster(t, nil)
 	s.maintain("n3", true)
 	s.maintain("n1", true)
 	s.run(second)
@@ -105,11 +105,11 @@ func TestAReplicatedGuestStaysWhileItsReplicaIsUnavailable(t *testing.T) {
 
 func TestTheMaintenancePlanSendsAReplicatedGuestToItsReplica(t *testing.T) {
 	for _, managed := range []bool{true, false} {
-		s := replicatedStage(t, nil)
+		s := replicatedCluster(t, nil)
 		if !managed {
 			delete(s.resources, 100)
 		}
-		plan := ha.PlanMaintenance("n1", ha.DefaultParams(), s.view(s.actor("n1")), []string{"n1"})
+		plan := ha.PlanMaintenance("n1", ha.DefaultParams(), s.view(s.node("n1")), []string{"n1"})
 		if len(plan) != 1 || plan[0].To != "n3" || plan[0].Managed != managed || plan[0].Restart {
 			t.Errorf("managed %v: got %+v", managed, plan)
 		}
@@ -117,7 +117,7 @@ func TestTheMaintenancePlanSendsAReplicatedGuestToItsReplica(t *testing.T) {
 }
 
 func TestFailingRelocationsOfReplicatedGuestAreLimited(t *testing.T) {
-	s := replicatedStage(t, func(g *ha.Guest) { g.NoLive = "it has snapshots on a directory storage" })
+	s := replicatedCluster(t, func(g *ha.Guest) { g.NoLive = "it has snapshots on a directory storage" })
 	s.fail = func(_ string, a ha.Action) string {
 		if _, ok := a.(ha.Handover); ok {
 			return "the pool is full"
@@ -139,7 +139,7 @@ func TestFailingRelocationsOfReplicatedGuestAreLimited(t *testing.T) {
 }
 
 func TestTheShutdownPolicyMigratesAReplicatedGuest(t *testing.T) {
-	s := replicatedStage(t, nil)
+	s := replicatedCluster(t, nil)
 	s.policy.Shutdown = ha.ShutdownMigrate
 	s.shutDown("n1", ha.NodeReboot)
 	s.run(second)
@@ -147,7 +147,7 @@ func TestTheShutdownPolicyMigratesAReplicatedGuest(t *testing.T) {
 }
 
 func TestAShutdownDoesNotWaitIndefinitelyForAReplica(t *testing.T) {
-	s := replicatedStage(t, nil)
+	s := replicatedCluster(t, nil)
 	s.policy.Shutdown = ha.ShutdownMigrate
 	s.maintain("n3", true)
 	s.shutDown("n1", ha.NodeReboot)
@@ -158,11 +158,11 @@ func TestAShutdownDoesNotWaitIndefinitelyForAReplica(t *testing.T) {
 }
 
 func TestARunningGuestThatIsAddedIsNotRebalanced(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.policy.RebalanceOnStart = true
 	for id := model.VMID(100); id < 103; id++ {
 		s.guest(id, "n3", pveconf.HAStarted)
-		s.actor("n3").running[id] = true
+		s.node("n3").running[id] = true
 	}
 	s.run(10 * second)
 	s.wantLog()
@@ -174,10 +174,10 @@ func TestARunningGuestThatIsAddedIsNotRebalanced(t *testing.T) {
 
 func TestAssessmentPredictsRestartAndDelayedShutdown(t *testing.T) {
 	const why = "it has snapshots on a directory storage"
-	if got := replicatedStage(t, func(g *ha.Guest) { g.NoLive = why }).assess().NoLive(100); got != why {
+	if got := replicatedCluster(t, func(g *ha.Guest) { g.NoLive = why }).assess().NoLive(100); got != why {
 		t.Errorf("HA restarts the VM because %q", got)
 	}
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.policy.Shutdown = ha.ShutdownMigrate
 	s.run(second)

@@ -23,10 +23,11 @@ func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 	w.write(o, g, st)
 }
 
-// registering reports whether the guest's registration with the guard is under way. Until it is committed, no other
-// node may recover the guest after the lease expires, so the status must not say `started` yet. If the registration
-// fails or must wait, the status says why.
+// registering reports whether the guest's registration with the guard (the node's self-fencing daemon) is under way.
+// Until it is committed, no other node may recover the guest after the lease expires, so the status must not say
+// `started` yet. If the registration fails or must wait, the status says why.
 func (w *Worker) registering(g Guest, t guestState) bool {
+	// The protection record names the node with whose guard the guest is registered.
 	prot := w.view.Protected[g.VMID]
 	return !g.tied() && prot.Node != w.self && !w.protectedElsewhere(prot) && t.message == ""
 }

@@ -16,8 +16,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// setRules compiles the text of ha/rules.cfg for the stage's nodes.
-func (s *stage) setRules(text string) {
+// setRules compiles the text of ha/rules.cfg for the cluster's nodes.
+func (s *testCluster) setRules(text string) {
 	s.t.Helper()
 	parsed, err := pveconf.ParseHARules([]byte(text))
 	if err != nil {
@@ -33,7 +33,7 @@ func (s *stage) setRules(text string) {
 const onlyN2N3 = "node-affinity: rule\n\tresources vm:100\n\tnodes n2:2,n3:1\n\tstrict 1\n"
 
 func TestStoppedGuestStartsOnNodePreferredByRule(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.setRules(onlyN2N3)
 	s.run(second)
@@ -42,7 +42,7 @@ func TestStoppedGuestStartsOnNodePreferredByRule(t *testing.T) {
 }
 
 func TestRuleChangeMigratesGuest(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.run(second)
 	s.setRules(onlyN2N3)
@@ -52,7 +52,7 @@ func TestRuleChangeMigratesGuest(t *testing.T) {
 
 func TestFailback(t *testing.T) {
 	for _, no := range []bool{false, true} {
-		s := newStage(t, "n1", "n2", "n3")
+		s := newTestCluster(t, "n1", "n2", "n3")
 		s.guest(100, "n2", pveconf.HAStarted)
 		s.config[100] = ha.Resource{MaxRestart: 1, MaxRelocate: 1, NoFailback: no}
 		s.setRules(onlyN2N3)
@@ -71,7 +71,7 @@ func TestFailback(t *testing.T) {
 }
 
 func TestGuestWithoutTargetWaitsInRecovery(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n3\n\tstrict 1\n")
 	s.run(second)
@@ -84,7 +84,7 @@ func TestGuestWithoutTargetWaitsInRecovery(t *testing.T) {
 }
 
 func TestCommandRespectsResourceAffinity(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	for _, id := range []model.VMID{100, 101} {
 		s.guest(id, "n1", pveconf.HAStarted)
 	}
@@ -105,7 +105,7 @@ func TestCommandRespectsResourceAffinity(t *testing.T) {
 
 func TestStartViolatingToleranceIsRefusedOrWarns(t *testing.T) {
 	for _, warn := range []bool{false, true} {
-		s := newStage(t, "n1", "n2", "n3")
+		s := newTestCluster(t, "n1", "n2", "n3")
 		s.policy.Tolerate, s.policy.WarnOnly = 1, warn
 		for i, node := range []string{"n1", "n2", "n3"} {
 			id := model.VMID(100 + i)
@@ -136,7 +136,7 @@ func TestStartViolatingToleranceIsRefusedOrWarns(t *testing.T) {
 }
 
 // stopped distributes stopped guests of that size over the nodes, and lets their statuses be written.
-func (s *stage) stopped(mib int64, ids ...model.VMID) {
+func (s *testCluster) stopped(mib int64, ids ...model.VMID) {
 	for i, id := range ids {
 		s.guest(id, s.nodes[i%len(s.nodes)].name, pveconf.HADisabled)
 		g := s.guests[id]
@@ -147,7 +147,7 @@ func (s *stage) stopped(mib int64, ids ...model.VMID) {
 }
 
 func TestRefusedStartDoesNotBlockOthers(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.policy.Tolerate = 1
 	s.stopped(64<<10, 100)
 	s.stopped(512, 101, 102)
@@ -160,7 +160,7 @@ func TestRefusedStartDoesNotBlockOthers(t *testing.T) {
 
 func TestConcurrentStartsAreAdmittedUpToTolerance(t *testing.T) {
 	for _, rebalance := range []bool{false, true} {
-		s := newStage(t, "n1", "n2", "n3")
+		s := newTestCluster(t, "n1", "n2", "n3")
 		s.policy.Tolerate, s.policy.RebalanceOnStart = 1, rebalance
 		ids := []model.VMID{100, 101, 102, 103, 104, 105, 106, 107, 108, 109}
 		s.stopped(4096, ids...) // one node fits three, so two nodes fit six
@@ -186,7 +186,7 @@ func TestConcurrentStartsAreAdmittedUpToTolerance(t *testing.T) {
 // A failover must not wait for hundreds of admissions. The remaining guests get a hold until the next evaluation.
 func TestAdmissionsPerEvaluationAreBounded(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
-	v := big(0)
+	v := largeCluster(0)
 	v.Policy.Tolerate = 1
 	for id := model.VMID(100); id < 130; id++ {
 		v.Statuses[id] = ha.StatusRecord{State: ha.StatusStopped, Node: v.Statuses[id].Node, Revision: 9}
@@ -214,7 +214,7 @@ func TestAdmissionsPerEvaluationAreBounded(t *testing.T) {
 }
 
 func TestRebalanceOnStart(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.policy.RebalanceOnStart = true
 	for i := range 3 {
 		s.guest(model.VMID(100+i), "n1", pveconf.HAStarted)
@@ -232,7 +232,7 @@ func TestRebalanceOnStart(t *testing.T) {
 
 func TestAutomaticRebalancingConverges(t *testing.T) {
 	testutil.Slow(t, "a long sweep, which make check runs too")
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.policy.Rebalance, s.policy.PlacementMode, s.policy.Balance = true, place.Static, place.DefaultBalanceParams()
 	for i := range 6 {
 		s.guest(model.VMID(100+i), "n1", pveconf.HAStarted)
@@ -252,7 +252,7 @@ func TestAutomaticRebalancingConverges(t *testing.T) {
 }
 
 func TestMeasuredLoadIsPolled(t *testing.T) {
-	s := newStage(t, "n1")
+	s := newTestCluster(t, "n1")
 	s.policy.Rebalance, s.policy.Balance = true, place.DefaultBalanceParams()
 	s.run(second)
 	for mode, want := range map[place.Mode][]ha.Action{
@@ -269,7 +269,7 @@ func TestMeasuredLoadIsPolled(t *testing.T) {
 }
 
 func TestUnmeasuredGuestCountsWithConfiguredSize(t *testing.T) {
-	s := newStage(t, "n1", "n2")
+	s := newTestCluster(t, "n1", "n2")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n1", pveconf.HAStopped)
 	s.run(second)
@@ -309,7 +309,7 @@ func TestRestartNeedsNoPermit(t *testing.T) {
 }
 
 func TestGuestsWithPositiveAffinityDoNotOscillate(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	for _, id := range []model.VMID{101, 103, 201, 203} {
 		s.guest(id, "n1", pveconf.HAStarted)
 	}
@@ -334,11 +334,11 @@ func TestGuestsWithPositiveAffinityDoNotOscillate(t *testing.T) {
 }
 
 func TestNewManagerWaitsForBootingNodes(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n3:2,n1:1\n")
-	s.actor("n3").up = false
-	s.actor("n3").renewed = -100 * second
+	s.node("n3").up = false
+	s.node("n3").renewed = -100 * second
 	s.run(second)
 	s.wantLog()
 	s.boot("n3")
@@ -347,11 +347,11 @@ func TestNewManagerWaitsForBootingNodes(t *testing.T) {
 }
 
 func TestManagerWaitIsBounded(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.setRules("node-affinity: rule\n\tresources vm:100\n\tnodes n3:2,n1:1\n")
-	s.actor("n3").up = false
-	s.actor("n3").renewed = -100 * second
+	s.node("n3").up = false
+	s.node("n3").renewed = -100 * second
 	s.run(4 * second)
 	s.wantLog("start vm:100 on n1")
 }

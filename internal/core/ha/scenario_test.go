@@ -23,7 +23,7 @@ func failStarts(id model.VMID, times int) func(string, ha.Action) string {
 }
 
 func TestFailedStartIsRetriedThenRelocatedThenInError(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.fail = failStarts(100, -1)
 	s.run(30 * second)
@@ -51,7 +51,7 @@ func TestFailedStartIsRetriedThenRelocatedThenInError(t *testing.T) {
 }
 
 func TestGuestThatFailedOnAllNodesIsRetriedLocallyWhileRelocationsRemain(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.config[100] = ha.Resource{MaxRestart: 0, MaxRelocate: 3}
 	s.fail = failStarts(100, 3)
@@ -63,7 +63,7 @@ func TestGuestThatFailedOnAllNodesIsRetriedLocallyWhileRelocationsRemain(t *test
 }
 
 func TestCountersSurviveAgentAndManagerRestarts(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.config[100] = ha.Resource{MaxRestart: 3, MaxRelocate: 0}
 	s.fail = failStarts(100, -1)
@@ -79,7 +79,7 @@ func TestCountersSurviveAgentAndManagerRestarts(t *testing.T) {
 }
 
 func TestMigrateCommandIsExecutedOnce(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.run(second)
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
@@ -93,7 +93,7 @@ func TestMigrateCommandIsExecutedOnce(t *testing.T) {
 }
 
 func TestGuestMovedDuringRebootStartsOnTarget(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.run(second)
 	s.shutDown("n2", ha.NodeReboot)
@@ -109,7 +109,7 @@ func TestGuestMovedDuringRebootStartsOnTarget(t *testing.T) {
 
 // The status says starting, but the guest is running by the time its worker sees the manager's request.
 func TestMigrateCommandDoesNotStopStartingGuest(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.run(second)
 	st := s.status(100)
@@ -122,7 +122,7 @@ func TestMigrateCommandDoesNotStopStartingGuest(t *testing.T) {
 }
 
 func TestContainerIsRelocatedUnderItsOwnSID(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.container(100, "n1")
 	s.run(second)
 	s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: "n3"})
@@ -132,7 +132,7 @@ func TestContainerIsRelocatedUnderItsOwnSID(t *testing.T) {
 }
 
 func TestImpossibleCommandIsRefusedWithReason(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.run(second)
 	s.log = nil
@@ -152,7 +152,7 @@ func TestImpossibleCommandIsRefusedWithReason(t *testing.T) {
 }
 
 func TestStoppedGuestIsRelocatedWithoutStarting(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HADisabled)
 	s.run(second)
 	s.command(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
@@ -161,7 +161,7 @@ func TestStoppedGuestIsRelocatedWithoutStarting(t *testing.T) {
 }
 
 func TestFailedMigrationLeavesGuestRunningAndIsRetried(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.run(second)
 	s.log = nil
@@ -188,7 +188,7 @@ func TestFailedMigrationLeavesGuestRunningAndIsRetried(t *testing.T) {
 }
 
 func TestMaintenanceEvacuatesGuestsAndReturnsThem(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.guest(101, "n3", pveconf.HAStopped)
 	s.run(second)
@@ -225,7 +225,7 @@ func TestShutdownPolicies(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(string(tt.policy)+" "+string(tt.how), func(t *testing.T) {
 			for _, back := range []bool{false, true} {
-				s := newStage(t, "n1", "n2", "n3")
+				s := newTestCluster(t, "n1", "n2", "n3")
 				s.policy.Shutdown = tt.policy
 				s.guest(100, "n3", pveconf.HAStarted)
 				s.run(second)
@@ -245,7 +245,7 @@ func TestShutdownPolicies(t *testing.T) {
 }
 
 func TestGuestsOfShutDownNodeAreRecoveredAtOnce(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	s.shutDown("n3", ha.NodeShutdown)
@@ -255,7 +255,7 @@ func TestGuestsOfShutDownNodeAreRecoveredAtOnce(t *testing.T) {
 }
 
 func TestNodeThatCrashesDuringShutdownIsFenced(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.policy.Shutdown = ha.ShutdownFreeze
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
@@ -266,14 +266,14 @@ func TestNodeThatCrashesDuringShutdownIsFenced(t *testing.T) {
 }
 
 func TestAgentRestartChangesNothing(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	live := at[model.Live](s, model.LivePrefix+"n3")
 	s.store.set(model.HANodePrefix+"n3", ha.NodeMode{Shutdown: ha.AgentRestart, BootID: live.BootID})
 	s.run(5 * second)
 	s.wantGuests("vm:100 n3 freeze running")
-	s.actor("n3").worker = ha.NewWorker("n3", ha.DefaultParams())
+	s.node("n3").worker = ha.NewWorker("n3", ha.DefaultParams())
 	s.store.txn([]ha.Compare{{Key: model.HANodePrefix + "n3", Revision: s.store.kv[model.HANodePrefix+"n3"].revision}},
 		write{model.HANodePrefix + "n3", nil})
 	s.run(second)
@@ -283,7 +283,7 @@ func TestAgentRestartChangesNothing(t *testing.T) {
 
 func TestMaintenanceSkipsANodeOnWhichHAIsDisarmed(t *testing.T) {
 	for disarmed, want := range map[string]string{"n2": "n3", "n3": "n2"} {
-		s := newStage(t, "n1", "n2", "n3")
+		s := newTestCluster(t, "n1", "n2", "n3")
 		s.guest(100, "n1", pveconf.HAStarted)
 		s.run(second)
 		s.store.set(model.HARequestPrefix+disarmed, ha.NodeRequest{Disarm: ha.DisarmIgnore})
@@ -295,7 +295,7 @@ func TestMaintenanceSkipsANodeOnWhichHAIsDisarmed(t *testing.T) {
 
 func TestDisarmedHADoesNothing(t *testing.T) {
 	for _, how := range []ha.Disarm{ha.DisarmFreeze, ha.DisarmIgnore} {
-		s := newStage(t, "n1", "n2", "n3")
+		s := newTestCluster(t, "n1", "n2", "n3")
 		s.guest(100, "n1", pveconf.HAStarted)
 		s.guest(101, "n3", pveconf.HAStarted)
 		s.run(second)
@@ -309,6 +309,7 @@ func TestDisarmedHADoesNothing(t *testing.T) {
 		}
 		s.wantGuests("vm:100 n1"+state, "vm:101 n3"+state)
 		s.wantLog("refused vm:100: HA is disarmed")
+		// A protection record would mean that the guest is still registered with the guard (the self-fencing daemon).
 		if p, ok := s.store.kv[model.ProtectedPrefix+"100"]; ok {
 			t.Errorf("the guest is still guarded: %+v", p)
 		}
@@ -325,7 +326,7 @@ func TestDisarmedHADoesNothing(t *testing.T) {
 }
 
 func TestManuallyMovedConfigurationNeverRunsGuestTwice(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	s.store.set(model.GuestConfigKey("n3", 100), nil)
@@ -335,7 +336,7 @@ func TestManuallyMovedConfigurationNeverRunsGuestTwice(t *testing.T) {
 }
 
 func TestLockedGuestIsRecoveredButNotMigrated(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	g := s.guests[100]
 	g.Lock = "backup"
@@ -351,7 +352,7 @@ func TestLockedGuestIsRecoveredButNotMigrated(t *testing.T) {
 
 func TestMaintenanceOverridesOnlyBackupLock(t *testing.T) {
 	for lock, node := range map[string]string{"backup": "n1", "snapshot": "n3"} {
-		s := newStage(t, "n1", "n2", "n3")
+		s := newTestCluster(t, "n1", "n2", "n3")
 		s.guest(100, "n3", pveconf.HAStarted)
 		g := s.guests[100]
 		g.Lock = lock
@@ -367,7 +368,7 @@ func TestMaintenanceOverridesOnlyBackupLock(t *testing.T) {
 }
 
 func TestAGuestInErrorIsNotTakenOver(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.config[100] = ha.Resource{}
 	s.fail = failStarts(100, -1)
@@ -386,7 +387,7 @@ func TestAGuestInErrorIsNotTakenOver(t *testing.T) {
 }
 
 func TestStopWithTimeout(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
 	s.run(second)
@@ -417,7 +418,7 @@ func TestStopWithTimeout(t *testing.T) {
 }
 
 func TestGuestsStartInOrderAndAfterDependencies(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
 	s.guest(102, "n1", pveconf.HAStarted)
@@ -434,13 +435,13 @@ func TestGuestsStartInOrderAndAfterDependencies(t *testing.T) {
 	if want := "waiting for the guest agent of vm:101"; s.status(100).Reason != want {
 		t.Errorf("got %q, want %q", s.status(100).Reason, want)
 	}
-	s.actor("n2").agentReady[101] = true
+	s.node("n2").agentReady[101] = true
 	s.run(second)
 	s.wantLog("start vm:100 on n1")
 }
 
 func TestRecoveryFollowsStartOrder(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	for i, order := range []int{0, 2, 1} {
 		id := model.VMID(100 + i)
 		s.guest(id, "n3", pveconf.HAStarted)
@@ -456,19 +457,19 @@ func TestRecoveryFollowsStartOrder(t *testing.T) {
 }
 
 func TestAGuestWhoseKernelPanickedIsReset(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n1", pveconf.HAStarted)
 	s.config[100] = ha.Resource{ResetOn: []ha.GuestFault{ha.FaultPanicked}}
 	s.run(second)
 	s.log = nil
-	s.actor("n1").faults = map[model.VMID]ha.GuestFault{100: ha.FaultPanicked, 101: ha.FaultPanicked}
+	s.node("n1").faults = map[model.VMID]ha.GuestFault{100: ha.FaultPanicked, 101: ha.FaultPanicked}
 	s.run(second)
 	s.wantLog("reset vm:100")
 }
 
 func TestGuestsMigrateFromANodeWhoseNetworkIsDownAndStayThere(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	s.log = nil
@@ -481,15 +482,15 @@ func TestGuestsMigrateFromANodeWhoseNetworkIsDownAndStayThere(t *testing.T) {
 }
 
 func TestFlappingNodeIsNotATarget(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3", "n4")
+	s := newTestCluster(t, "n1", "n2", "n3", "n4")
 	s.guest(100, "n4", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
 	s.guest(102, "n3", pveconf.HAStarted)
 	s.run(second)
 	for range 3 {
-		s.actor("n1").up = false
+		s.node("n1").up = false
 		s.run(5 * second)
-		s.actor("n1").up = true
+		s.node("n1").up = true
 		s.store.set(model.LivePrefix+"n1", at[model.Live](s, model.LivePrefix+"n1"))
 		s.run(second)
 	}
@@ -506,7 +507,7 @@ func TestFlappingNodeIsNotATarget(t *testing.T) {
 }
 
 func TestResourcesCanBeAddedAndRemovedAtAnyTime(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	s.resources[100] = pveconf.HAIgnored
@@ -528,7 +529,7 @@ func TestResourcesCanBeAddedAndRemovedAtAnyTime(t *testing.T) {
 }
 
 func TestTheRecordKeepsTheLastDecisionsWithTheirReasons(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	for i := range 6 {
 		s.command(100, ha.Command{Kind: ha.CommandMigrate, Target: []string{"n2", "n1"}[i%2]})
@@ -563,7 +564,7 @@ func TestNodeFaultsDoNotCountAgainstGuest(t *testing.T) {
 }
 
 func TestMigrateShutdownPolicyKeepsGuestsRunningUntilMoved(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.policy.Shutdown = ha.ShutdownMigrate
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.guest(101, "n3", pveconf.HAStarted)
@@ -588,13 +589,13 @@ func TestMigrateShutdownPolicyKeepsGuestsRunningUntilMoved(t *testing.T) {
 	s.wantGuests("vm:100 n3 started running", "vm:101 n3 started") // the guest with local disks is stopped
 	s.run(20 * second)
 	s.wantGuests("vm:100 n1 started running", "vm:101 n3 recovery")
-	if s.actor("n3").up {
+	if s.node("n3").up {
 		t.Errorf("n3 has not left: %q", s.log)
 	}
 }
 
 func TestGuestMovedManuallyFromDeadNodeStartsAfterFencing(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n3", pveconf.HAStarted)
 	s.run(second)
 	s.die("n3")
@@ -611,7 +612,7 @@ func TestGuestMovedManuallyFromDeadNodeStartsAfterFencing(t *testing.T) {
 }
 
 func TestGuestsWithCyclicDependenciesEventuallyStart(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n2", pveconf.HAStarted)
 	s.config[100] = ha.Resource{After: []ha.Dependency{{VMID: 101}}}

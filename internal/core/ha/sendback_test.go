@@ -8,10 +8,10 @@ import (
 )
 
 func TestGuestReturnsToMaintenanceNodeIfAllOtherStartsFail(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.container(200, "n1")
 	s.run(second)
-	s.failing(ha.FailOther, func(node string, a ha.Action) bool {
+	s.failActions(ha.FailOther, func(node string, a ha.Action) bool {
 		_, start := a.(ha.Start)
 		return start && node != "n1"
 	})

@@ -20,10 +20,11 @@ type lossState struct {
 	over, returning bool
 }
 
-// trackLosses updates the state of each reported loss. An ended loss is remembered for EvacuateAfter.
-func (s *State) trackLosses(now time.Duration) {
+// trackStorageLosses updates the state of each storage loss that a node reports. An ended loss is remembered for
+// EvacuateAfter.
+func (s *State) trackStorageLosses(now time.Duration) {
 	current := make(map[storageLoss]lossState)
-	for l, was := range s.losses {
+	for l, was := range s.storageLosses {
 		if !was.over {
 			was.over, was.ended = true, now
 		}
@@ -34,21 +35,21 @@ func (s *State) trackLosses(now time.Duration) {
 	for _, m := range s.view.Members {
 		for _, storage := range m.Health.Lost {
 			l := storageLoss{m.Name, storage}
-			was, known := s.losses[l]
+			was, known := s.storageLosses[l]
 			if back := slices.Contains(m.Health.Returning, storage); !known || was.over || was.returning != back {
 				was = lossState{since: now, returning: back}
 			}
 			current[l] = was
 		}
 	}
-	s.losses = current
+	s.storageLosses = current
 }
 
 // confirmedAt returns when an unchanged loss is known to be local to the node. By then, all nodes that share the fault
 // have reported its beginning or its end.
 func (d *decision) confirmedAt(n *node, storage string) time.Duration {
-	at := d.losses[storageLoss{n.Name, storage}].since
-	for l, was := range d.losses {
+	at := d.storageLosses[storageLoss{n.Name, storage}].since
+	for l, was := range d.storageLosses {
 		if l.storage == storage && was.over {
 			at = max(at, was.ended)
 		}

@@ -11,23 +11,23 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// loses makes nodes report a storage as lost.
-func (s *stage) loses(storage string, nodes ...string) {
+// loseStorage makes nodes report a storage as lost.
+func (s *testCluster) loseStorage(storage string, nodes ...string) {
 	for _, n := range nodes {
 		s.store.set(model.HAHealthPrefix+n, ha.NodeHealth{Lost: []string{storage}})
 	}
 }
 
-// regains makes nodes report that they are healthy.
-func (s *stage) regains(nodes ...string) {
+// regainStorage makes nodes report that they are healthy.
+func (s *testCluster) regainStorage(nodes ...string) {
 	for _, n := range nodes {
 		s.store.set(model.HAHealthPrefix+n, ha.NodeHealth{})
 	}
 }
 
-// onEach returns a cluster of three nodes with a running guest on each.
-func onEach(t *testing.T) *stage {
-	s := newStage(t, "n1", "n2", "n3")
+// oneGuestPerNode returns a cluster of three nodes with a running guest on each.
+func oneGuestPerNode(t *testing.T) *testCluster {
+	s := newTestCluster(t, "n1", "n2", "n3")
 	for id, node := range map[model.VMID]string{101: "n1", 102: "n2", 103: "n3"} {
 		s.guest(id, node, pveconf.HAStarted)
 	}
@@ -36,7 +36,7 @@ func onEach(t *testing.T) *stage {
 	return s
 }
 
-func (s *stage) reason(id model.VMID, want string) {
+func (s *testCluster) reason(id model.VMID, want string) {
 	s.t.Helper()
 	if got := s.status(id).Reason; got != want {
 		s.t.Errorf("at %s: the reason of %s is %q, want %q", s.now, s.sid(id), got, want)
@@ -44,12 +44,12 @@ func (s *stage) reason(id model.VMID, want string) {
 }
 
 func TestLocalCDPreventsNeitherRecoveryNorEvacuation(t *testing.T) {
-	for name, fail := range map[string]func(*stage){
-		"node":    func(s *stage) { s.die("n3") },
-		"storage": func(s *stage) { s.loses("nas", "n3") },
+	for name, fail := range map[string]func(*testCluster){
+		"node":    func(s *testCluster) { s.die("n3") },
+		"storage": func(s *testCluster) { s.loseStorage("nas", "n3") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := onEach(t)
+			s := oneGuestPerNode(t)
 			g := s.guests[103]
 			g.Local, g.Dispensable = "ide2 is on storage local, which is not shared", true
 			s.guests[103] = g
@@ -62,14 +62,14 @@ func TestLocalCDPreventsNeitherRecoveryNorEvacuation(t *testing.T) {
 }
 
 func TestEvacuationWaitsForOtherNodesReports(t *testing.T) {
-	s := onEach(t)
+	s := oneGuestPerNode(t)
 	s.guest(104, "n3", pveconf.HAStarted)
 	g := s.guests[104]
 	g.Storages = nil
 	s.guests[104] = g
 	s.run(second)
 	s.log = nil
-	s.loses("nas", "n3")
+	s.loseStorage("nas", "n3")
 	s.run(ha.DefaultParams().EvacuateAfter)
 	s.wantLog()
 	s.run(second)
@@ -81,22 +81,22 @@ func TestEvacuationWaitsForOtherNodesReports(t *testing.T) {
 }
 
 func TestABackupDoesNotKeepAGuestOnANodeThatLostItsStorage(t *testing.T) {
-	s := onEach(t)
+	s := oneGuestPerNode(t)
 	g := s.guests[103]
 	g.Lock = pveconf.LockBackup
 	s.guests[103] = g
-	s.loses("nas", "n3")
+	s.loseStorage("nas", "n3")
 	s.run(ha.DefaultParams().EvacuateAfter + 2*second)
 	s.wantGuests("vm:101 n1 started running", "vm:102 n2 started running", "vm:103 n1 started running")
 }
 
 func TestNoGuestMovesWhenAllNodesLoseStorage(t *testing.T) {
-	s := onEach(t)
-	s.loses("nas", "n2")
+	s := oneGuestPerNode(t)
+	s.loseStorage("nas", "n2")
 	s.run(3 * second)
-	s.loses("nas", "n3")
+	s.loseStorage("nas", "n3")
 	s.run(2900 * time.Millisecond)
-	s.loses("nas", "n1")
+	s.loseStorage("nas", "n1")
 	s.run(5 * time.Minute)
 	s.wantLog()
 	s.wantGuests("vm:101 n1 started running", "vm:102 n2 started running", "vm:103 n3 started running")
@@ -106,11 +106,11 @@ func TestNoGuestMovesWhenAllNodesLoseStorage(t *testing.T) {
 	if n := len(s.status(102).Log); n > 4 {
 		t.Errorf("%d decisions: %+v", n, s.status(102).Log)
 	}
-	s.regains("n2") // the nodes also notice the end at different times
+	s.regainStorage("n2") // the nodes also notice the end at different times
 	s.run(3 * second)
-	s.regains("n1")
+	s.regainStorage("n1")
 	s.run(2900 * time.Millisecond)
-	s.regains("n3")
+	s.regainStorage("n3")
 	s.run(time.Minute)
 	s.wantLog()
 	for id := range s.guests {
@@ -119,27 +119,27 @@ func TestNoGuestMovesWhenAllNodesLoseStorage(t *testing.T) {
 }
 
 func TestGuestsOfTwoNodesThatLoseTheStorageGoToTheThird(t *testing.T) {
-	s := onEach(t)
-	s.loses("nas", "n1")
+	s := oneGuestPerNode(t)
+	s.loseStorage("nas", "n1")
 	s.run(4 * second)
-	s.loses("nas", "n2")
+	s.loseStorage("nas", "n2")
 	s.run(8 * second)
 	s.wantGuests("vm:101 n3 started running", "vm:102 n3 started running", "vm:103 n3 started running")
 	s.wantLog("stop vm:101 on n1", "vm:101 n1→n3", "start vm:101 on n3", "stop vm:102 on n2", "vm:102 n2→n3",
 		"start vm:102 on n3")
 }
 
-// A node that was isolated, or whose fault began later, reports doubt before it is sure of a loss.
+// A node that was isolated, or whose fault began later, reports the storage as unconfirmed before it is sure of a loss.
 func TestNoGuestMovesToNodeWithUnconfirmedStorage(t *testing.T) {
-	s := onEach(t)
+	s := oneGuestPerNode(t)
 	for _, n := range []string{"n2", "n3"} {
 		s.store.set(model.HAHealthPrefix+n, ha.NodeHealth{Unconfirmed: []string{"nas"}})
 	}
-	s.loses("nas", "n1")
+	s.loseStorage("nas", "n1")
 	s.run(time.Minute)
 	s.wantLog()
 	s.wantGuests("vm:101 n1 started running", "vm:102 n2 started running", "vm:103 n3 started running")
-	s.regains("n3")
+	s.regainStorage("n3")
 	s.run(second)
 	s.wantGuests("vm:101 n3 started running", "vm:102 n2 started running", "vm:103 n3 started running")
 	s.die("n3") // recovered guests still go there if there is no other node
@@ -155,7 +155,7 @@ func TestARequestToMoveToANodeThatHasNotConfirmedTheStorageIsRefused(t *testing.
 		"returning": {Lost: []string{"nas"}, Returning: []string{"nas"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s, relocate := onEach(t), ha.Command{Kind: ha.CommandRelocate, Target: "n2"}
+			s, relocate := oneGuestPerNode(t), ha.Command{Kind: ha.CommandRelocate, Target: "n2"}
 			s.store.set(model.HAHealthPrefix+"n2", health)
 			if got, _ := s.assess().Refusal(101, relocate); got != want {
 				t.Errorf("refusal %q, want %q", got, want)
@@ -163,7 +163,7 @@ func TestARequestToMoveToANodeThatHasNotConfirmedTheStorageIsRefused(t *testing.
 			s.command(101, relocate)
 			s.run(second)
 			s.wantLog("refused vm:101: " + want)
-			s.regains("n2")
+			s.regainStorage("n2")
 			s.command(101, relocate)
 			s.run(second)
 			s.wantLog("stop vm:101 on n1", "vm:101 n1→n2", "start vm:101 on n2")
@@ -172,8 +172,8 @@ func TestARequestToMoveToANodeThatHasNotConfirmedTheStorageIsRefused(t *testing.
 }
 
 // partnersOnN1 runs two guests that a rule keeps together. n2 has not confirmed nas, which diskless does not use.
-func partnersOnN1(t *testing.T, diskless model.VMID, nodes ...string) *stage {
-	s := newStage(t, nodes...)
+func partnersOnN1(t *testing.T, diskless model.VMID, nodes ...string) *testCluster {
+	s := newTestCluster(t, nodes...)
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n1", pveconf.HAStarted)
 	s.edit(diskless, func(g *ha.Guest) { g.Storages = nil })
@@ -188,7 +188,7 @@ func TestAGuestThatFailsToStartSkipsANodeThatHasNotConfirmedThePartnersStorage(t
 	s := partnersOnN1(t, 100, "n1", "n2", "n3")
 	s.config[100] = ha.Resource{MaxRestart: 0, MaxRelocate: 1}
 	s.fail = failStarts(100, 1)
-	delete(s.actor("n1").running, 100)
+	delete(s.node("n1").running, 100)
 	s.run(30 * second)
 	s.wantGuests("vm:100 n3 started running", "vm:101 n3 started running")
 	if log := strings.Join(s.log, "\n"); strings.Contains(log, "n2") {
@@ -205,10 +205,10 @@ func TestWaitingForThePartnersStorageUsesUpNoRelocation(t *testing.T) {
 		}
 		return ""
 	}
-	delete(s.actor("n1").running, 100)
+	delete(s.node("n1").running, 100)
 	s.run(time.Minute)
 	s.wantGuests("vm:100 n1 starting", "vm:101 n1 started running")
-	s.regains("n2")
+	s.regainStorage("n2")
 	s.run(time.Minute)
 	s.wantGuests("vm:100 n2 started running", "vm:101 n2 started running")
 }
@@ -219,14 +219,14 @@ func TestMaintenanceMovesPartnersOnlyWhenTheTargetHasConfirmedTheStoragesOfAll(t
 		s.maintain("n1", true)
 		s.run(30 * second)
 		s.wantGuests("vm:100 n1 started running", "vm:101 n1 started running")
-		s.regains("n2")
+		s.regainStorage("n2")
 		s.run(30 * second)
 		s.wantGuests("vm:100 n2 started running", "vm:101 n2 started running")
 	}
 }
 
 func TestMaintenanceSkipsANodeThatHasNotConfirmedTheStorage(t *testing.T) {
-	s := onEach(t)
+	s := oneGuestPerNode(t)
 	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Unconfirmed: []string{"nas"}})
 	s.maintain("n1", true)
 	s.run(30 * second)
@@ -242,7 +242,7 @@ func TestMaintenanceSkipsANodeThatHasNotConfirmedTheStorage(t *testing.T) {
 
 func TestPartnersSeparatedByUnconfirmedStorageAreReunited(t *testing.T) {
 	s := partnersOnN1(t, 100, "n1", "n2")
-	s.regains("n2")
+	s.regainStorage("n2")
 	s.run(second)
 	s.fail = func(_ string, a ha.Action) string {
 		if m, ok := a.(ha.Migrate); ok && m.VMID == 101 {
@@ -271,7 +271,7 @@ func TestTheStorageOfAPartnerThatWouldNotFollowDoesNotDelayAMove(t *testing.T) {
 }
 
 func TestADrainPrefersANodeThatHasConfirmedTheStorage(t *testing.T) {
-	s := onEach(t)
+	s := oneGuestPerNode(t)
 	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Unconfirmed: []string{"nas"}})
 	if node, why := s.assess().DrainTarget(101, nil); node != "n3" {
 		t.Errorf("drain target = %q: %s", node, why)
@@ -289,10 +289,10 @@ func TestARequestIsRefusedIfTheTargetHasNotConfirmedThePartnersStorage(t *testin
 }
 
 func TestGuestsMoveToOnlyNodeThatRegainsStorage(t *testing.T) {
-	s := onEach(t)
-	s.loses("nas", "n1", "n2", "n3")
+	s := oneGuestPerNode(t)
+	s.loseStorage("nas", "n1", "n2", "n3")
 	s.run(time.Minute)
-	s.regains("n2")
+	s.regainStorage("n2")
 	s.run(ha.DefaultParams().EvacuateAfter)
 	s.wantLog()
 	s.run(second)
@@ -300,11 +300,11 @@ func TestGuestsMoveToOnlyNodeThatRegainsStorage(t *testing.T) {
 }
 
 func TestShortLossMovesNoGuest(t *testing.T) {
-	s := onEach(t)
+	s := oneGuestPerNode(t)
 	for range 3 {
-		s.loses("nas", "n1")
+		s.loseStorage("nas", "n1")
 		s.run(5 * second)
-		s.regains("n1")
+		s.regainStorage("n1")
 		s.run(second)
 	}
 	s.wantLog()
@@ -354,12 +354,12 @@ func TestCancelledRelocationDoesNotCountAsAttempt(t *testing.T) {
 }
 
 func TestRulesAndMaintenanceAvoidLostStorage(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.setRules("node-affinity: near\n\tresources vm:100\n\tnodes n2:2,n3:1\n")
 	s.run(second)
 	s.log = nil
-	s.loses("nas", "n2")
+	s.loseStorage("nas", "n2")
 	s.run(5 * time.Minute)
 	s.wantGuests("vm:100 n3 started running")
 	s.wantLog("stop vm:100 on n2", "vm:100 n2→n3", "start vm:100 on n3")
@@ -367,24 +367,24 @@ func TestRulesAndMaintenanceAvoidLostStorage(t *testing.T) {
 	s.run(second)
 	s.wantGuests("vm:100 n1 started running")
 	s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{})
-	s.loses("nas", "n2", "n3")
+	s.loseStorage("nas", "n2", "n3")
 	s.run(time.Minute)
 	s.wantGuests("vm:100 n1 started running")
 	s.die("n1")
 	s.run(time.Minute)
 	s.wantGuests("vm:100 n1 recovery")
-	s.regains("n2")
+	s.regainStorage("n2")
 	s.run(second)
 	s.wantGuests("vm:100 n2 started running")
 }
 
 func TestStatusNamesRuleThatPreventsEvacuation(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n2", pveconf.HAStarted)
 	s.setRules(onlyN2N3)
 	s.run(second)
 	s.log = nil
-	s.loses("nas", "n2", "n3")
+	s.loseStorage("nas", "n2", "n3")
 	s.run(time.Minute)
 	s.wantLog()
 	s.reason(100, "n2 has lost access to storage nas, and no eligible node: n1 is not listed in rule rule; "+
@@ -392,7 +392,7 @@ func TestStatusNamesRuleThatPreventsEvacuation(t *testing.T) {
 }
 
 // withoutNAS makes every start on these nodes fail.
-func (s *stage) withoutNAS(nodes ...string) {
+func (s *testCluster) withoutNAS(nodes ...string) {
 	s.kind = ha.FailStorage
 	s.fail = func(node string, a ha.Action) string {
 		if _, start := a.(ha.Start); start && slices.Contains(nodes, node) {
@@ -403,11 +403,11 @@ func (s *stage) withoutNAS(nodes ...string) {
 }
 
 func TestStartWithoutStorageBacksOffAndIsNotAFailure(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.withoutNAS("n1", "n2", "n3")
 	s.run(20 * second)
-	s.loses("nas", "n1", "n2", "n3")
+	s.loseStorage("nas", "n1", "n2", "n3")
 	s.run(5 * time.Minute)
 	s.wantGuests("vm:100 n1 starting")
 	s.reason(100,
@@ -416,25 +416,25 @@ func TestStartWithoutStorageBacksOffAndIsNotAFailure(t *testing.T) {
 		t.Errorf("%+v %q", st, s.log)
 	}
 	s.fail = func(string, ha.Action) string { return "" }
-	s.regains("n1", "n2", "n3")
+	s.regainStorage("n1", "n2", "n3")
 	s.run(30 * second)
 	s.wantGuests("vm:100 n1 started running")
 }
 
 func TestAGuestThatDoesNotStartWithoutTheStorageGoesToANodeThatHasIt(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.withoutNAS("n1")
 	s.run(15 * second)
 	s.wantGuests("vm:100 n1 starting")
-	s.loses("nas", "n1")
+	s.loseStorage("nas", "n1")
 	s.run(7 * second) // regardless of its worker's backoff
 	s.wantGuests("vm:100 n2 started running")
 }
 
 // The probe passes but the images are missing: the directory exists, and its file system is not mounted.
 func TestUnreportedStorageFailureEventuallyCounts(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.withoutNAS("n1")
 	s.run(40 * second)
@@ -447,9 +447,9 @@ func TestUnreportedStorageFailureEventuallyCounts(t *testing.T) {
 }
 
 func TestFailedStartOnLostStorageIsNotCounted(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
-	s.loses("nas", "n1", "n2", "n3")
+	s.loseStorage("nas", "n1", "n2", "n3")
 	s.fail = failStarts(100, -1)
 	s.run(5 * time.Minute)
 	s.wantGuests("vm:100 n1 starting")
@@ -459,9 +459,9 @@ func TestFailedStartOnLostStorageIsNotCounted(t *testing.T) {
 }
 
 func TestErrorStateKeepsStartErrorDespiteStorageLoss(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
+	s := newTestCluster(t, "n1", "n2", "n3")
 	s.guest(100, "n1", pveconf.HAStarted)
-	s.actor("n2").member.Storages, s.actor("n3").member.Storages = nil, nil
+	s.node("n2").member.Storages, s.node("n3").member.Storages = nil, nil
 	s.fail = failStarts(100, -1)
 	s.run(30 * second)
 	s.wantGuests("vm:100 n1 error")
@@ -470,13 +470,13 @@ func TestErrorStateKeepsStartErrorDespiteStorageLoss(t *testing.T) {
 
 // All nodes lost the storage for about twelve seconds, but only one for long enough to report it.
 func TestNoEvacuationForReturningStorage(t *testing.T) {
-	s := onEach(t)
-	s.loses("nas", "n1")
+	s := oneGuestPerNode(t)
+	s.loseStorage("nas", "n1")
 	s.run(3 * second)
 	s.store.set(model.HAHealthPrefix+"n1", ha.NodeHealth{Lost: []string{"nas"}, Returning: []string{"nas"}})
 	s.run(30 * second)
 	s.wantLog()
-	s.loses("nas", "n1") // it is lost again, and the others may be about to report the same
+	s.loseStorage("nas", "n1") // it is lost again, and the others may be about to report the same
 	s.run(ha.DefaultParams().EvacuateAfter)
 	s.wantLog()
 	s.run(second)
@@ -485,8 +485,8 @@ func TestNoEvacuationForReturningStorage(t *testing.T) {
 
 // Ceph stalls on all nodes when one fails, until it has adapted.
 func TestRecoveryUsesReturningStorage(t *testing.T) {
-	s := onEach(t)
-	s.loses("nas", "n1", "n2")
+	s := oneGuestPerNode(t)
+	s.loseStorage("nas", "n1", "n2")
 	s.die("n3")
 	s.run(time.Minute)
 	s.wantLog()

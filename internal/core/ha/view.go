@@ -19,13 +19,15 @@ type Member struct {
 	Storages []string
 	// NetworkFaults are the bridges of the cluster's guests that do not work on this member.
 	NetworkFaults map[string]place.NetworkFault
-	// Live and LiveRevision are live/<name>; revision 0 means that the member never registered.
+	// Live and LiveRevision are live/<name>, the record with which the member renews its lease; revision 0 means that
+	// the member never registered.
 	Live         model.Live
 	LiveRevision int64
 	// SinceRenewal is the time since the last change of live/<name> arrived here, as of the creation of the view.
 	SinceRenewal time.Duration
-	// TakeoverAllowed means that, by the lease, the member can no longer be running guests under its guard, provided
-	// that live/<name> still has LiveRevision. Why gives the reason either way.
+	// TakeoverAllowed means that, by the lease, the member can no longer be running guests that are registered with its
+	// guard (its self-fencing daemon), provided that live/<name> still has LiveRevision. Why gives the reason either
+	// way.
 	TakeoverAllowed bool
 	Why             string
 	// Wait is the time until TakeoverAllowed becomes true, if that is only a matter of time and the amount is known;
@@ -143,13 +145,14 @@ func (g Guest) SID() string { return sid(g.Kind, g.VMID) }
 // live reports whether the guest can migrate live.
 func (g Guest) live() bool { return g.Kind != KindContainer && g.NoLive == "" }
 
-// Protected is a protected/<vmid> record.
+// Protected is a guest's protection record, protected/<vmid>: the store's record of which node may run that HA-managed
+// guest.
 type Protected struct {
 	model.Protected
 	Revision int64
 }
 
-// Intent is an intent/<vmid> record.
+// Intent is a migration record, intent/<vmid>, which exists while the guest is migrating.
 type Intent struct {
 	model.Intent
 	Revision int64
@@ -193,7 +196,8 @@ type LocalView struct {
 	// than Guests.
 	Revision int64
 	Quorate  bool
-	// LeaseValid means that this node is registered with its current epoch and its lease has not expired.
+	// LeaseValid means that this node is registered with its current epoch (a counter that rises each time the node is
+	// fenced) and its lease has not expired.
 	LeaseValid bool
 	// Guests are the guests that this node owns.
 	Guests    []Guest
@@ -231,7 +235,7 @@ type LocalView struct {
 // Process is a guest process on this machine.
 type Process struct {
 	State ProcessState
-	// Guarded means that the guard has confirmed that it protects this guest.
+	// Guarded means that the guard has confirmed that this guest is registered with it.
 	Guarded bool
 	// AgentReady means that the guest agent has responded since the guest started.
 	AgentReady bool

@@ -178,9 +178,10 @@ func (w *Worker) retry(now time.Duration, ev ActionFailed, t *guestState) {
 	t.locked = t.locked && (ev.Kind == FailLocked || ev.Kind == FailConfigLocked)
 }
 
-// lockWait returns the delay after a start that found the image locked. A fenced node's guard may release the lock at
-// any moment, so there is no backoff then, to keep the failover short.
+// lockWait returns the delay after a start that found the image locked. A fenced node's guard (its self-fencing daemon)
+// may release the lock at any moment, so there is no backoff then, to keep the failover short.
 func (w *Worker) lockWait(now time.Duration, a Action, t *guestState) time.Duration {
+	// A start has fence markers (files that tell a node to fence itself) only while some node is fenced.
 	if start, ok := a.(Start); ok && len(start.FenceMarkers) > 0 {
 		return w.p.LockRetry
 	}

@@ -11,6 +11,7 @@ import (
 )
 
 // workerDialogue drives n1's worker, which has quorum and a lease. Statuses are compared only in the tests about them.
+// The worker registers HA-managed guests with the guard (the node's self-fencing daemon).
 type workerDialogue struct {
 	dialogue
 	v        ha.LocalView
@@ -39,7 +40,8 @@ func newWorkerDialogue(t *testing.T) *workerDialogue {
 	return d
 }
 
-// guest adds a stopped guest with a protection record on n1.
+// guest adds a stopped guest whose protection record (the store's record of which node may run an HA-managed guest)
+// names n1.
 func (d *workerDialogue) guest(id model.VMID, state pveconf.HAState) {
 	d.v.Guests = append(d.v.Guests, ha.Guest{
 		VMID: id, Node: "n1", Revision: int64(id), MemoryMiB: 512, Storages: []string{"nas"},
@@ -158,6 +160,7 @@ func TestShutdownStopsHAGuestsLast(t *testing.T) {
 	d.view("stop vm:100")
 }
 
+// A fence marker is a file on shared storage that tells a node to fence itself, like SBD's poison pill.
 func TestWorkerWritesFenceMarkersBeforeStart(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)

@@ -14,11 +14,12 @@ import (
 
 // A world is a small simulated cluster on one clock: a store, nodes with leases that run guests, and two managers.
 // Everything that matters can go wrong: views are stale, transactions arrive late, reordered or twice, renewals are
-// lost, machines die, and migrations stop at any point.
+// lost, machines die, and migrations stop at any point. Fencing raises a node's epoch, a counter in its lease record.
+// An intent is the store's record of a migration, and a protection record names the node that may run a guest.
 
 const (
-	lease    = 10 * time.Second
-	takeWait = 10520 * time.Millisecond // L(1+2ε)+F
+	lease         = 10 * time.Second
+	takeoverDelay = 10520 * time.Millisecond // lease.Params.TakeoverDelay
 )
 
 type entry struct {
@@ -313,7 +314,7 @@ func (w *world) view(d *managerAgent, kv map[string]entry) ha.View {
 		v.Members = append(v.Members, ha.Member{
 			Name: m.name, Revision: kv[model.NodePrefix+m.name].revision, MemoryMiB: 16384,
 			Live: live.value.(model.Live), LiveRevision: live.revision, SinceRenewal: silence,
-			TakeoverAllowed: silence >= takeWait && !live.value.(model.Live).Fenced ||
+			TakeoverAllowed: silence >= takeoverDelay && !live.value.(model.Live).Fenced ||
 				live.value.(model.Live).CleanShutdown,
 			Why:          "lease has expired",
 			SinceContact: silence, Heartbeats: true, Fencing: []ha.FenceMethod{{Name: "bmc", Usable: true}},
@@ -374,8 +375,8 @@ func (w *world) handOver(m *machine, id model.VMID, revision int64) (ha.Handover
 	}, true
 }
 
-// leave shuts a node down gracefully: it stops the guests and then sets Left. The node must know its own record's
-// revision.
+// leave shuts a node down gracefully: it stops the guests and then sets CleanShutdown. The node must know its own
+// record's revision.
 func (w *world) leave(m *machine) {
 	key := model.LivePrefix + m.name
 	if m.off || !w.leased(m) {

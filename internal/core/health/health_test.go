@@ -11,20 +11,20 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// stage is a storage and the time.
-type stage struct {
+// fixture is a Storage and the simulated time.
+type fixture struct {
 	s   *Storage
 	now time.Time
 }
 
-func newStage() *stage {
-	st := &stage{NewStorage(DefaultParams()), time.Unix(1_700_000_000, 0)}
+func newFixture() *fixture {
+	st := &fixture{NewStorage(DefaultParams()), time.Unix(1_700_000_000, 0)}
 	st.s.Evaluate(st.now)
 	return st
 }
 
 // pass advances time second by second and returns the last verdict.
-func (st *stage) pass(d time.Duration) Verdict {
+func (st *fixture) pass(d time.Duration) Verdict {
 	v := st.s.Evaluate(st.now)
 	for ; d > 0; d -= time.Second {
 		st.now = st.now.Add(min(d, time.Second))
@@ -34,7 +34,7 @@ func (st *stage) pass(d time.Duration) Verdict {
 }
 
 // probe runs a probe that ends at once, then waits for the next one.
-func (st *stage) probe(failure string) Verdict {
+func (st *fixture) probe(failure string) Verdict {
 	st.s.BeginProbe()
 	st.s.EndProbe(failure)
 	st.pass(0)
@@ -49,7 +49,7 @@ func wantVerdict(t *testing.T, got, want Verdict) {
 }
 
 func TestUnresponsiveStorageIsLostAfterTwelveSeconds(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	st.probe("")
 	st.s.BeginProbe()
 	wantVerdict(t, st.pass(12*time.Second-1), Verdict{})
@@ -57,7 +57,7 @@ func TestUnresponsiveStorageIsLostAfterTwelveSeconds(t *testing.T) {
 }
 
 func TestSlowStorageIsNotLost(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	for range 10 {
 		st.s.BeginProbe()
 		wantVerdict(t, st.pass(11*time.Second), Verdict{})
@@ -66,7 +66,7 @@ func TestSlowStorageIsNotLost(t *testing.T) {
 }
 
 func TestFailingStorageIsLostAsFastAsHungStorage(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	for range 3 {
 		wantVerdict(t, st.probe("input/output error"), Verdict{})
 	}
@@ -80,7 +80,7 @@ func TestFailingStorageIsLostAsFastAsHungStorage(t *testing.T) {
 }
 
 func TestHangAfterFailureCountsFromFailure(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	st.probe("input/output error")
 	st.probe("input/output error")
 	st.s.BeginProbe()
@@ -92,7 +92,7 @@ func TestHangAfterFailureCountsFromFailure(t *testing.T) {
 func TestNodesDetectFaultWithinBoundedSpread(t *testing.T) {
 	p := DefaultParams()
 	found := func(late time.Duration, fails bool, guests int) time.Duration {
-		st := newStage()
+		st := newFixture()
 		var at time.Duration
 		for id := range guests {
 			st.s.GuestError(fmt.Sprint(100+id), "Input/output error")
@@ -125,7 +125,7 @@ func TestNodesDetectFaultWithinBoundedSpread(t *testing.T) {
 }
 
 func TestPreviouslyLostStorageStaysLostUntilConfirmed(t *testing.T) {
-	st := &stage{LostStorage(DefaultParams()), time.Unix(1_700_000_000, 0)}
+	st := &fixture{LostStorage(DefaultParams()), time.Unix(1_700_000_000, 0)}
 	for range 9 {
 		if v := st.probe(""); !v.Lost || v.Reason == "" {
 			t.Fatalf("%+v", v)
@@ -135,7 +135,7 @@ func TestPreviouslyLostStorageStaysLostUntilConfirmed(t *testing.T) {
 }
 
 func TestLostStorageRecoversAfterTenConsecutiveGoodProbes(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	st.s.BeginProbe()
 	lost := st.pass(20 * time.Second)
 	st.s.EndProbe("")
@@ -150,7 +150,7 @@ func TestLostStorageRecoversAfterTenConsecutiveGoodProbes(t *testing.T) {
 }
 
 func TestErrorsOfThreeGuestsOverrideGoodProbes(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	st.s.GuestError("100", "Input/output error")
 	st.probe("")
 	for range 5 {
@@ -169,7 +169,7 @@ func TestErrorsOfThreeGuestsOverrideGoodProbes(t *testing.T) {
 }
 
 func TestGuestErrorsExpire(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	for _, guest := range []string{"100", "101", "102", "103"} {
 		st.s.GuestError(guest, "Input/output error")
 		wantVerdict(t, st.pass(8*time.Second), Verdict{})
@@ -177,7 +177,7 @@ func TestGuestErrorsExpire(t *testing.T) {
 }
 
 func TestGuestErrorsCountWithIntermittentProbeFailures(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	st.s.GuestError("100", "Input/output error")
 	st.s.GuestError("101", "Input/output error")
 	st.probe("")
@@ -190,7 +190,7 @@ func TestGuestErrorsCountWithIntermittentProbeFailures(t *testing.T) {
 }
 
 func TestProcessPauseDoesNotCountTowardsTimeout(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	st.s.BeginProbe()
 	st.now = st.now.Add(2 * time.Minute)
 	wantVerdict(t, st.pass(0), Verdict{})
@@ -208,7 +208,7 @@ func TestStorageFlapRateIsBounded(t *testing.T) {
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	for range 200 {
-		st := newStage()
+		st := newFixture()
 		was, changed, pinged := Verdict{}, st.now, false
 		for range 600 {
 			switch n := r.IntN(12); {
@@ -466,7 +466,7 @@ func TestIOErrorIsNotAGuestFault(t *testing.T) {
 }
 
 func TestStorageIsInDoubtUnlessItResponds(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	doubt := func(when string, want bool) {
 		t.Helper()
 		if got := st.s.Unconfirmed(); got != want {
@@ -498,7 +498,7 @@ func TestStorageIsInDoubtUnlessItResponds(t *testing.T) {
 }
 
 func TestLostStorageIsReturningWhileItResponds(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	st.s.BeginProbe()
 	st.pass(20 * time.Second)
 	if st.s.Returning() {
@@ -527,7 +527,7 @@ func TestLostStorageIsReturningWhileItResponds(t *testing.T) {
 
 // The agent may restart, or Ceph's programs be replaced, just when a fault of all nodes ends.
 func TestPreviouslyLostStorageStartsAsReturning(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	st.s = LostStorage(DefaultParams())
 	st.s.BeginProbe()
 	if st.pass(st.s.p.LostAfter / 2); !st.s.Returning() {
@@ -543,7 +543,7 @@ func TestPreviouslyLostStorageStartsAsReturning(t *testing.T) {
 }
 
 func TestUnprobedStorageIsInDoubtButNotLost(t *testing.T) {
-	st := newStage()
+	st := newFixture()
 	st.probe("")
 	st.probe("input/output error")
 	for range 20 {

@@ -27,6 +27,7 @@ type Alarm struct {
 }
 
 // Run is one of the two runs of an Alarm. A run is a period in which a guest ran on one node without interruption.
+// Epoch, the node's fencing counter, and Revision are as in [Guest].
 type Run struct {
 	Node     string `json:"node"`
 	Boot     string `json:"boot"`

@@ -62,8 +62,9 @@ func (n Network) String() string {
 // Guest is a guest that is running at the time of a sample.
 type Guest struct {
 	VMID model.VMID
-	// Epoch is the node's epoch when the guest started, and Revision the store revision that assigned the guest to the
-	// node. They are only evidence, and do not affect the detection of an overlap.
+	// Epoch is the node's epoch (a counter that rises each time the node is fenced) when the guest started, and
+	// Revision the store revision that assigned the guest to the node. They are only evidence, and do not affect the
+	// detection of an overlap.
 	Epoch    uint64
 	Revision int64
 	// Since is when it started or last resumed, on the node's clock; 0 if unknown.

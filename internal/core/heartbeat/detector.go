@@ -34,7 +34,8 @@ type Acknowledge struct{ ID string }
 type Found struct {
 	VMID  model.VMID
 	Owner string
-	// Epoch is this node's. Since is when the process was started, on this node's clock.
+	// Epoch is this node's epoch (a counter that rises each time the node is fenced). Since is when the process was
+	// started, on this node's clock.
 	Epoch uint64
 	Since time.Duration
 }
@@ -72,7 +73,8 @@ type SinceHeard struct {
 	Ever bool
 }
 
-// Detector finds guests that run on two nodes at once. It is not safe for concurrent use.
+// Detector finds guests that run on two nodes at once. It is not safe for concurrent use. It compares claims: each
+// node's statements that it ran a guest during some period.
 type Detector struct {
 	self, boot string
 	began      time.Duration // earlier activity is not compared

@@ -35,7 +35,7 @@ func (g *dialogue) message(from string, claims ...heartbeat.Claim) heartbeat.Mes
 	}
 }
 
-func (g *dialogue) hear(m heartbeat.Message) {
+func (g *dialogue) receive(m heartbeat.Message) {
 	g.d.Step(g.now, heartbeat.Datagram{Network: m.Network, Message: m})
 }
 
@@ -63,11 +63,11 @@ func claim(since, until time.Duration) heartbeat.Claim {
 func TestSinceHeardIsPerNetworkAndExcludesPauses(t *testing.T) {
 	g := newDialogue(t)
 	m := g.message("n2")
-	g.hear(m)
+	g.receive(m)
 	g.pass(14 * sec)
 	m = g.message("n2")
 	m.Network = heartbeat.Cluster
-	g.hear(m)
+	g.receive(m)
 	g.pass(sec)
 	got, ok := g.d.SinceHeard(g.now, "n2")
 	want := heartbeat.SinceHeard{Any: sec, Networks: [2]time.Duration{15 * sec, sec}, Ever: true}
@@ -96,32 +96,32 @@ func TestForeignStaleAndUnconfirmedDatagramsAreDropped(t *testing.T) {
 	g := newDialogue(t)
 	first := g.message("n2")
 	first.Echo = heartbeat.Echo{}
-	g.hear(first) // first contact
+	g.receive(first) // first contact
 	early := g.message("n2")
 	early.Echo.Sent = 99 * sec // sent by an earlier agent of n1
-	g.hear(early)
+	g.receive(early)
 	future := g.message("n2")
 	future.Echo.Sent = 101 * sec
-	g.hear(future)
+	g.receive(future)
 	g.counters(heartbeat.Counters{Unconfirmed: 3})
 	if s, _ := g.d.SinceHeard(g.now, "n2"); s.Ever {
 		t.Error("a message that may be a replay counted as a sign of life from n2")
 	}
 
 	good := g.message("n2")
-	g.hear(good)
-	g.hear(good) // again
+	g.receive(good)
+	g.receive(good) // again
 	other := good
 	other.Network = heartbeat.Cluster
-	g.hear(other) // the same beat on the other network
+	g.receive(other) // the same heartbeat on the other network
 	g.counters(heartbeat.Counters{Unconfirmed: 3, Boots: 1, Accepted: 2, Stale: 1})
 
 	for _, m := range []heartbeat.Message{g.message("n9"), g.message("n1")} {
-		g.hear(m)
+		g.receive(m)
 	}
 	wrong := g.message("n2")
 	wrong.To = "n3"
-	g.hear(wrong)
+	g.receive(wrong)
 	wrong = g.message("n2")
 	g.d.Step(g.now, heartbeat.Datagram{Network: heartbeat.Cluster, Message: wrong}) // meant for the other network
 	g.counters(heartbeat.Counters{Unconfirmed: 3, Boots: 1, Accepted: 2, Stale: 1, Foreign: 4})
@@ -131,14 +131,14 @@ func TestReplayFromOldBootIsIgnored(t *testing.T) {
 	g := newDialogue(t)
 	old := g.message("n2")
 	old.Boot = "the old boot"
-	g.hear(old)
+	g.receive(old)
 	g.pass(10 * sec)
 	present := g.message("n2")
-	g.hear(present)
+	g.receive(present)
 	recorded := old
 	recorded.Seq += 1000
 	recorded.Network = heartbeat.Cluster
-	g.hear(recorded)
+	g.receive(recorded)
 	g.counters(heartbeat.Counters{Boots: 2, Accepted: 2, Unconfirmed: 1})
 	if e := g.d.Echo("n2"); e.Boot != present.Boot {
 		t.Errorf("the echo to n2 has boot %q, want %q: n2 could never prove its boot", e.Boot, present.Boot)
@@ -146,7 +146,7 @@ func TestReplayFromOldBootIsIgnored(t *testing.T) {
 	g.pass(3 * heartbeat.Interval)
 	again := g.message("n2")
 	again.Boot, again.Echo = "a newer boot", heartbeat.Echo{}
-	g.hear(again)
+	g.receive(again)
 	if e := g.d.Echo("n2"); e.Boot != again.Boot || e.Arrived != g.now {
 		t.Errorf("echo to a rebooted node = %+v", e)
 	}
@@ -157,14 +157,14 @@ const confirmed = heartbeat.ConfirmDelay + heartbeat.SampleEvery
 
 // doubleRun makes n2 and n3 claim guest 100 for three seconds until a while ago.
 func (g *dialogue) doubleRun() []heartbeat.Alarm {
-	g.hear(g.message("n2"))
-	g.hear(g.message("n3"))
+	g.receive(g.message("n2"))
+	g.receive(g.message("n3"))
 	g.pass(3 * sec)
-	g.hear(g.message("n2")) // after so long a gap, their clock offsets must be bounded again
-	g.hear(g.message("n3"))
+	g.receive(g.message("n2")) // after so long a gap, their clock offsets must be bounded again
+	g.receive(g.message("n3"))
 	g.pass(heartbeat.SampleEvery)
-	g.hear(g.message("n2", claim(g.now-3*sec, g.now)))
-	g.hear(g.message("n3", claim(g.now-10*sec, g.now)))
+	g.receive(g.message("n2", claim(g.now-3*sec, g.now)))
+	g.receive(g.message("n3", claim(g.now-10*sec, g.now)))
 	return g.pass(confirmed)
 }
 
@@ -187,7 +187,7 @@ func TestAnAlarmStaysUntilItIsAcknowledged(t *testing.T) {
 		t.Errorf("overlap %v of 3s with some uncertainty", a.Overlap)
 	}
 	begin := g.now - confirmed
-	g.hear(g.message("n2", claim(begin-3*sec, g.now)))
+	g.receive(g.message("n2", claim(begin-3*sec, g.now)))
 	if more := g.pass(confirmed); more != nil {
 		t.Errorf("the same double run raised again: %v", more)
 	}
@@ -199,7 +199,7 @@ func TestAnAlarmStaysUntilItIsAcknowledged(t *testing.T) {
 	if got := g.d.Alarms(); len(got) != 0 {
 		t.Errorf("after the acknowledgement: %v", got)
 	}
-	g.hear(g.message("n3", claim(begin-10*sec, g.now-confirmed)))
+	g.receive(g.message("n3", claim(begin-10*sec, g.now-confirmed)))
 	if more := g.pass(confirmed); more != nil {
 		t.Errorf("an acknowledged alarm is raised again: %v", more)
 	}
@@ -230,8 +230,8 @@ func TestOverlapAfterAcknowledgementRaisesNewAlarm(t *testing.T) {
 	begin := g.now - confirmed
 	g.d.Step(g.now, heartbeat.Acknowledge{ID: a.ID})
 	g.pass(sec)
-	g.hear(g.message("n2", claim(begin-3*sec, g.now)))
-	g.hear(g.message("n3", claim(begin-10*sec, g.now)))
+	g.receive(g.message("n2", claim(begin-3*sec, g.now)))
+	g.receive(g.message("n3", claim(begin-10*sec, g.now)))
 	raised := g.pass(confirmed)
 	if len(raised) != 1 || raised[0].ID == a.ID || raised[0].Overlap > sec {
 		t.Errorf("a second after the acknowledgement: %v", raised)
@@ -256,12 +256,12 @@ func TestAlarmOfEarlierAgentIsKeptAndRenewed(t *testing.T) {
 
 func TestOverlapBeforeAgentStartRaisesNoAlarm(t *testing.T) {
 	g := newDialogue(t)
-	g.hear(g.message("n2"))
+	g.receive(g.message("n2"))
 	g.pass(heartbeat.SampleEvery)
 	before := claim(90*sec, 99*sec)
 	before.Ended = true
 	g.d.Step(g.now, heartbeat.OwnSample{Claims: []heartbeat.Claim{before}})
-	g.hear(g.message("n2", before))
+	g.receive(g.message("n2", before))
 	if raised := g.pass(confirmed); raised != nil {
 		t.Errorf("alarm for an overlap that ended before this agent started: %v", raised)
 	}
@@ -269,9 +269,9 @@ func TestOverlapBeforeAgentStartRaisesNoAlarm(t *testing.T) {
 
 func TestDoubleRunWithLocalGuestRaisesAlarm(t *testing.T) {
 	g := newDialogue(t)
-	g.hear(g.message("n2"))
+	g.receive(g.message("n2"))
 	g.pass(2 * sec)
-	g.hear(g.message("n2", claim(g.now-sec, g.now)))
+	g.receive(g.message("n2", claim(g.now-sec, g.now)))
 	if raised := g.pass(confirmed+heartbeat.SampleEvery, claim(g.now-5*sec, g.now)); len(raised) != 1 ||
 		raised[0].Runs[0].Node != "n1" {
 		t.Errorf("alarms: %v", raised)
@@ -280,14 +280,14 @@ func TestDoubleRunWithLocalGuestRaisesAlarm(t *testing.T) {
 
 func TestOldEchoDoesNotBoundClockOffset(t *testing.T) {
 	g := newDialogue(t)
-	g.hear(g.message("n2"))
+	g.receive(g.message("n2"))
 	g.pass(60 * sec)
 	for range 3 {
 		g.pass(sec)
 		m := g.message("n2")
 		// clocks that drifted apart since
 		m.Echo = heartbeat.Echo{Boot: "b1", Sent: 100 * sec, Arrived: 100*sec - 500*ms}
-		g.hear(m)
+		g.receive(m)
 	}
 	if n := g.d.Counters().ClockBreaks; n != 0 {
 		t.Errorf("%d clock breaks from an echo that is a minute old", n)
@@ -296,9 +296,9 @@ func TestOldEchoDoesNotBoundClockOffset(t *testing.T) {
 
 func TestRemovedMemberIsForgotten(t *testing.T) {
 	g := newDialogue(t)
-	g.hear(g.message("n2"))
+	g.receive(g.message("n2"))
 	g.pass(sec)
-	g.hear(g.message("n2", claim(g.now-sec, g.now)))
+	g.receive(g.message("n2", claim(g.now-sec, g.now)))
 	g.pass(heartbeat.SampleEvery, claim(g.now-5*sec, g.now)) // suspected
 	g.d.Step(g.now, heartbeat.Members{Names: []string{"n1", "n3"}})
 	if _, ok := g.d.SinceHeard(g.now, "n2"); ok {
@@ -311,11 +311,11 @@ func TestRemovedMemberIsForgotten(t *testing.T) {
 
 func TestOnlyRunsOfOneGuestAreCompared(t *testing.T) {
 	g := newDialogue(t)
-	g.hear(g.message("n2"))
+	g.receive(g.message("n2"))
 	g.pass(2 * sec)
 	c := claim(g.now-sec, g.now)
 	c.VMID = model.VMID(101)
-	g.hear(g.message("n2", c))
+	g.receive(g.message("n2", c))
 	if raised := g.pass(2*sec, claim(g.now-sec, g.now)); raised != nil {
 		t.Errorf("alarms: %v", raised)
 	}
@@ -327,7 +327,7 @@ func TestOldRunsArePruned(t *testing.T) {
 		g.pass(sec)
 		c := claim(g.now-sec, g.now)
 		c.Ended = true
-		g.hear(g.message("n2", c))
+		g.receive(g.message("n2", c))
 	}
 	if n := g.d.Runs(); n > 60 {
 		t.Errorf("%d runs are kept of 300 that ended in 300s", n)
@@ -336,15 +336,15 @@ func TestOldRunsArePruned(t *testing.T) {
 
 func TestRefutedSuspicionRaisesNoAlarm(t *testing.T) {
 	g := newDialogue(t)
-	g.hear(g.message("n2"))
+	g.receive(g.message("n2"))
 	g.pass(heartbeat.SampleEvery)
-	g.hear(g.message("n2", claim(g.now, g.now)))
+	g.receive(g.message("n2", claim(g.now, g.now)))
 	g.pass(sec)
 	g.pass(heartbeat.SampleEvery, claim(g.now-sec, g.now))
-	g.hear(g.message("n2", claim(g.now-sec-heartbeat.SampleEvery, g.now))) // suspected
+	g.receive(g.message("n2", claim(g.now-sec-heartbeat.SampleEvery, g.now))) // suspected
 	m := g.message("n2")
 	m.Sent, m.Echo.Arrived = m.Sent+30*sec, m.Echo.Arrived+30*sec // its clock has jumped
-	g.hear(m)
+	g.receive(m)
 	if raised := g.pass(2 * sec); raised != nil || g.d.Counters().ClockBreaks == 0 {
 		t.Errorf("alarms %v, counters %+v", raised, g.d.Counters())
 	}
@@ -355,9 +355,9 @@ func TestOverlapBeforeFirstHeartbeatRaisesNoAlarm(t *testing.T) {
 	g.pass(1500 * ms)
 	both := claim(g.now-1500*ms, g.now)
 	both.Ended = true
-	g.hear(g.message("n2", both)) // its clock is known from here on
+	g.receive(g.message("n2", both)) // its clock is known from here on
 	g.pass(heartbeat.SampleEvery, both)
-	g.hear(g.message("n2", both))
+	g.receive(g.message("n2", both))
 	if raised := g.pass(2*sec, both); raised != nil {
 		t.Errorf("alarm although its clock may have been stopped earlier: %v", raised)
 	}
@@ -366,13 +366,13 @@ func TestOverlapBeforeFirstHeartbeatRaisesNoAlarm(t *testing.T) {
 func TestOverlapCountsOnlyBeyondClockDrift(t *testing.T) {
 	for overlap, want := range map[time.Duration]int{600 * ms: 0, 650 * ms: 1} { // tolerance 500 ms, drift 120 ms
 		g := newDialogue(t)
-		g.hear(g.message("n2"))
+		g.receive(g.message("n2"))
 		g.pass(sec)
-		g.hear(g.message("n2"))
+		g.receive(g.message("n2"))
 		g.pass(sec)
 		begin := g.now - overlap
 		c := claim(begin, g.now)
-		g.hear(g.message("n2", c))
+		g.receive(g.message("n2", c))
 		own := claim(begin-5*sec, g.now)
 		own.Ended = true
 		if raised := g.pass(2*sec, own); len(raised) != want {

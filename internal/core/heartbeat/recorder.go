@@ -12,8 +12,8 @@ import (
 // change.
 const steadyBytes = claimBytes / 4
 
-// Recorder turns samples of a node's running guests into claims. The zero value is ready. It is not safe for concurrent
-// use.
+// Recorder turns samples of a node's running guests into claims, the statements in its heartbeats that it ran a guest
+// during some period. The zero value is ready. It is not safe for concurrent use.
 type Recorder struct {
 	sampled time.Duration // time of the last sample; 0 before the first
 	runs    []*ownRun
@@ -47,6 +47,7 @@ func (r *Recorder) Sample(at time.Duration, running []Guest) {
 			continue
 		}
 		g, ok := seen[run.VMID]
+		// A different epoch (the node's fencing counter), revision or start time means a different run.
 		if !ok || g.Epoch != run.Epoch || g.Revision != run.Revision || g.Since != run.reportedSince {
 			run.Ended = true
 			continue

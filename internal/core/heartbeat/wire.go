@@ -51,7 +51,8 @@ func Validate(node, boot string) error {
 	return nil
 }
 
-// Seal encodes and signs a message. Its names must be valid, and its claims must come from Recorder.NextClaims.
+// Seal encodes and signs a message. Its names must be valid, and its claims must come from Recorder.NextClaims. A
+// message also carries the sender's epoch (a counter that rises each time the node is fenced).
 func Seal(m Message, k Key) []byte {
 	b := make([]byte, 0, MaxDatagram)
 	b = append(b, magic...)

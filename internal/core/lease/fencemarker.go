@@ -5,9 +5,10 @@ import (
 	"strings"
 )
 
-// A fence marker is a small file on shared storage. The node that takes over writes the fenced node's new epoch into
-// it, so that a node that can reach only its storage learns that it was fenced. The guard protocol calls these files
-// "pills".
+// A fence marker is a small file on shared storage. The node that takes over writes the fenced node's new epoch (a
+// counter that rises each time the node is fenced) into it, so that a node that can reach only its storage learns that
+// it was fenced, as with SBD's poison pill. The protocol of the guard (the node's self-fencing daemon) calls these
+// files "pills".
 
 // MaxFenceMarker is the maximum size of a fence marker in bytes.
 const MaxFenceMarker = 32

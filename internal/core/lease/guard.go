@@ -9,30 +9,33 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// OnDeadline is what the guard does with a group when the lease expires.
+// OnDeadline is what the guard (the node's self-fencing daemon) does with a group (one guest's cgroup) when the lease
+// expires.
 type OnDeadline string
 
 const (
 	// FreezeGroup freezes the group; it is thawed if the lease is renewed with the same epoch.
 	FreezeGroup OnDeadline = "freeze"
-	// ResetMachine kills the group and resets the machine. It is for storage that can receive late writes after the
-	// writing process is frozen or dead.
+	// ResetMachine kills the group and resets the machine. It is for storage that can receive late writes, which arrive
+	// after the writing process is frozen or dead.
 	ResetMachine OnDeadline = "reset"
 )
 
-// Group is a protected guest: a cgroup with a VM's QEMU process, or with a container and its storage daemon.
+// Group is a protected guest, that is, one that is registered with the guard: a cgroup with a VM's QEMU process, or
+// with a container and its storage daemon.
 type Group struct {
 	Name string `json:"name"`
 	// Cgroup is the path of the cgroup directory.
 	Cgroup string `json:"cgroup"`
-	// Epoch is the node's epoch under which the guest was started.
+	// Epoch is the node's epoch (a counter that rises each time the node is fenced) under which the guest was started.
 	Epoch      uint64     `json:"epoch"`
 	OnDeadline OnDeadline `json:"on_deadline"`
 	// BlockNetwork says that late writes can come only from the group's own sockets. It replaces ResetMachine: the
 	// group is frozen, and counts as frozen or dead only when its sockets can no longer send. A guard that does not
 	// know the field, or cannot block, resets the machine.
 	BlockNetwork bool `json:"block_network,omitempty"`
-	// FenceMarkers are the files from which the guard learns of a newer epoch while the group is frozen.
+	// FenceMarkers are the files on shared storage (like SBD's poison pill) from which the guard learns of a newer
+	// epoch while the group is frozen.
 	FenceMarkers []string `json:"pills,omitempty"`
 }
 

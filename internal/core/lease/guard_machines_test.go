@@ -7,8 +7,9 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
-// isolate runs one guest, stops the renewals after 5 s, and lets two leases pass. The guard hangs from hang on; 0 means
-// never. The error is a violation of the guard's promise.
+// isolate runs one guest, stops the renewals after 5 s, and lets two leases pass. The guard (the node's self-fencing
+// daemon) hangs from hang on; 0 means never. The error is a violation of the invariant that no guest runs after the
+// lease's deadline.
 func isolate(t *testing.T, w *world, c *cgroup, hang time.Duration) error {
 	t.Helper()
 	w.cgroups, w.permitted = map[string]*cgroup{}, map[uint64]time.Duration{}

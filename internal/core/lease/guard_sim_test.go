@@ -12,8 +12,9 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// world simulates the environment of a Guard: the kernel's cgroups, the watchdog, and a scheduler that may stall the
-// guard at any time.
+// world simulates the environment of a Guard, the state machine of the node's self-fencing daemon: the kernel's
+// cgroups, the watchdog, and a scheduler that may stall the guard at any time. Each lease belongs to an epoch, a
+// counter that rises each time the node is fenced.
 type world struct {
 	now          time.Duration
 	p            lease.Params

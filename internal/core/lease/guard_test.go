@@ -12,7 +12,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// guardDialogue drives a Guard step by step.
+// guardDialogue drives a Guard, the state machine of the node's self-fencing daemon, step by step. A group is a guest's
+// cgroup, and is protected while it is registered with the guard. The epoch rises each time the node is fenced, and a
+// fence marker is a file on shared storage from which the guard learns that.
 type guardDialogue struct {
 	t *testing.T
 	g lease.Guard
@@ -57,8 +59,8 @@ func group(name string, epoch uint64) lease.Group {
 	}
 }
 
-// protected is a guard at 1s with a lease of epoch 3 until 11s and the group 100, fed at 1s.
-func protected(t *testing.T) *guardDialogue {
+// guardWithGroup returns a guard at 1s with a lease of epoch 3 until 11s and the group 100. The watchdog was fed at 1s.
+func guardWithGroup(t *testing.T) *guardDialogue {
 	d := &guardDialogue{t, lease.NewGuard(lease.DefaultParams(), true, 0, nil)}
 	d.step(0, lease.Tick{}, lease.Feed{})
 	d.step(0, lease.Done{Fed: true})
@@ -68,9 +70,9 @@ func protected(t *testing.T) *guardDialogue {
 	return d
 }
 
-// frozen is protected at 10s with the group frozen, fed at 10s+5ms.
-func frozen(t *testing.T) *guardDialogue {
-	d := protected(t)
+// guardWithFrozenGroup returns guardWithGroup at 10s, with the group frozen. The watchdog was fed at 10s+5ms.
+func guardWithFrozenGroup(t *testing.T) *guardDialogue {
+	d := guardWithGroup(t)
 	d.step(9*sec, lease.Tick{})
 	d.step(10*sec, lease.Tick{}, lease.Freeze{Group: group("100", 3)})
 	d.step(10*sec+5*ms, lease.Done{Frozen: []string{"100"}}, lease.Feed{})
@@ -78,10 +80,10 @@ func frozen(t *testing.T) *guardDialogue {
 	return d
 }
 
-func TestGuardFreezesBeforeDeadlineAndFeedsWatchdogOnceFrozen(t *testing.T) { frozen(t) }
+func TestGuardFreezesBeforeDeadlineAndFeedsWatchdogOnceFrozen(t *testing.T) { guardWithFrozenGroup(t) }
 
 func TestGuardDoesNotFeedBetweenTheLastSafeInstantAndTheConfirmedFreeze(t *testing.T) {
-	d := protected(t)
+	d := guardWithGroup(t)
 	d.step(5950*ms, lease.Tick{}, lease.Feed{})
 	d.step(5950*ms, lease.Done{Fed: true})
 	d.step(6201*ms, lease.Tick{}) // a feed is due, but now+W has been past the deadline since 6s
@@ -90,12 +92,12 @@ func TestGuardDoesNotFeedBetweenTheLastSafeInstantAndTheConfirmedFreeze(t *testi
 }
 
 func TestGuardThawsWhenTheSameEpochIsRenewed(t *testing.T) {
-	d := frozen(t)
+	d := guardWithFrozenGroup(t)
 	d.step(12*sec, lease.Renewal{Epoch: 3, Deadline: 22 * sec}, lease.Thaw{Group: group("100", 3)}, lease.Feed{})
 }
 
 func TestGuardDoesNotThawIfLeaseExpiresBeforeWatchdog(t *testing.T) {
-	d := frozen(t)
+	d := guardWithFrozenGroup(t)
 	// Fed at 10.005s the watchdog lasts until 15.005s: a hang after the thaw must end before the deadline.
 	d.step(10*sec+6*ms, lease.Renewal{Epoch: 3, Deadline: 15 * sec})
 	d.step(10*sec+7*ms, lease.Renewal{Epoch: 3, Deadline: 16 * sec}, lease.Thaw{Group: group("100", 3)})
@@ -109,7 +111,7 @@ func TestGuardKillsOnANewerEpochAndNeverThawsAgain(t *testing.T) {
 		"marker":  lease.FenceMarkerRead{Epoch: 4},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d := frozen(t)
+			d := guardWithFrozenGroup(t)
 			d.step(12*sec, ev, kill)
 			d.refuse(12*sec, lease.Renewal{Epoch: 3, Deadline: 22 * sec}, model.ErrConflict)
 			d.step(12*sec+10*ms, lease.Renewal{Epoch: 4, Deadline: 22 * sec}, kill)
@@ -126,7 +128,7 @@ func TestGuardKillsOnANewerEpochAndNeverThawsAgain(t *testing.T) {
 }
 
 func TestOldFenceMarkerKillsNothing(t *testing.T) {
-	d := frozen(t)
+	d := guardWithFrozenGroup(t)
 	d.step(10*sec+6*ms, lease.FenceMarkerRead{Epoch: 3})
 	if diff := cmp.Diff([]string{"/nas/marker"}, d.g.FenceMarkers()); diff != "" {
 		t.Error(diff)
@@ -134,7 +136,7 @@ func TestOldFenceMarkerKillsNothing(t *testing.T) {
 }
 
 func TestFenceMarkersAreReadOnlyForFrozenGroups(t *testing.T) {
-	if got := protected(t).g.FenceMarkers(); len(got) != 0 {
+	if got := guardWithGroup(t).g.FenceMarkers(); len(got) != 0 {
 		t.Errorf("fence markers of a running group: %v", got)
 	}
 }
@@ -160,7 +162,7 @@ func TestProtectNeedsAnArmedWatchdogAndAValidLeaseOfTheCurrentEpoch(t *testing.T
 }
 
 func TestAFrozenGroupIsNotReleased(t *testing.T) {
-	d := frozen(t)
+	d := guardWithFrozenGroup(t)
 	d.refuse(11*sec, lease.UnprotectGroup{Name: "100"}, model.ErrBusy)
 	d.step(12*sec, lease.Renewal{Epoch: 3, Deadline: 22 * sec}, lease.Thaw{Group: group("100", 3)}, lease.Feed{})
 	d.step(12*sec, lease.UnprotectGroup{Name: "100"})
@@ -168,12 +170,12 @@ func TestAFrozenGroupIsNotReleased(t *testing.T) {
 }
 
 func TestDeadlineBeyondOneLeaseIsRefused(t *testing.T) {
-	d := protected(t)
+	d := guardWithGroup(t)
 	d.refuse(2*sec, lease.Renewal{Epoch: 3, Deadline: 12*sec + 1}, model.ErrInvalid)
 }
 
 func TestRenewalWithEarlierDeadlineIsIgnored(t *testing.T) {
-	d := protected(t)
+	d := guardWithGroup(t)
 	d.step(1*sec, lease.Renewal{Epoch: 3, Deadline: 9 * sec})
 	if _, deadline, _ := d.g.Lease(); deadline != 11*sec {
 		t.Errorf("deadline = %v, want 11s", deadline)
@@ -181,7 +183,7 @@ func TestRenewalWithEarlierDeadlineIsIgnored(t *testing.T) {
 }
 
 func TestUnconfirmedFreezeResetsNode(t *testing.T) {
-	d := protected(t)
+	d := guardWithGroup(t)
 	g := group("100", 3)
 	d.step(10*sec, lease.Tick{}, lease.Freeze{Group: g})
 	d.step(10*sec+749*ms, lease.Tick{}, lease.Freeze{Group: g})
@@ -194,7 +196,7 @@ func TestUnconfirmedFreezeResetsNode(t *testing.T) {
 }
 
 func TestUnkillableGroupResetsNode(t *testing.T) {
-	d := protected(t)
+	d := guardWithGroup(t)
 	g := group("100", 3)
 	d.step(2*sec, lease.FenceOrder{Epoch: 4}, lease.Kill{Group: g})
 	d.step(6999*ms, lease.Tick{}, lease.Kill{Group: g})
@@ -247,14 +249,14 @@ func TestARestartedGuardDoesNotFeedForAGroupWhoseStorageHasLateWrites(t *testing
 }
 
 func TestLateWatchdogFeedFreezesGuestsAtOnce(t *testing.T) {
-	d := protected(t)
+	d := guardWithGroup(t)
 	d.step(5950*ms, lease.Tick{}, lease.Feed{})
 	// The guard was not scheduled between the decision and the feeding: the watchdog now lasts until 12s.
 	d.step(7*sec, lease.Done{Fed: true}, lease.Freeze{Group: group("100", 3)})
 }
 
 func TestFailedThawIsRetried(t *testing.T) {
-	d := frozen(t)
+	d := guardWithFrozenGroup(t)
 	d.step(12*sec, lease.Renewal{Epoch: 3, Deadline: 22 * sec}, lease.Thaw{Group: group("100", 3)}, lease.Feed{})
 	d.step(12*sec, lease.Done{Fed: true})
 	d.step(12*sec+10*ms, lease.Done{ThawFailed: []string{"100"}}, lease.Thaw{Group: group("100", 3)})
@@ -270,7 +272,7 @@ func TestAGuardWithoutAWatchdogNeverFeeds(t *testing.T) {
 }
 
 func TestGuardWakesToFreezeAndToConfirm(t *testing.T) {
-	d := protected(t)
+	d := guardWithGroup(t)
 	for _, tt := range []struct{ now, want time.Duration }{
 		{2 * sec, 2250 * ms},
 		{9900 * ms, 10 * sec},

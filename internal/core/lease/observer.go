@@ -45,8 +45,9 @@ func NewObserver(p Params, self string) *Observer {
 	return &Observer{p: p, self: self, nodes: map[string]observation{}, resumedAt: math.MinInt64}
 }
 
-// Record notes that a node's liveness record arrived at now. The first record seen of a node counts as an arrival,
-// regardless of when it was written. A revision that was already seen does not.
+// Record notes that a node's liveness record (the store key that a node rewrites to renew its lease) arrived at now.
+// The first record seen of a node counts as an arrival, regardless of when it was written. A revision that was already
+// seen does not.
 func (o *Observer) Record(node string, live model.Live, revision int64, now time.Duration) {
 	old, ok := o.nodes[node]
 	if ok && revision <= old.revision {
@@ -147,8 +148,8 @@ func (o *Observer) CheckTakeover(node string, now time.Duration) Verdict {
 	return v
 }
 
-// Fence returns the fenced version of the liveness record live, with a raised epoch; by is the fencing node. It must be
-// written in a transaction that compares the revision of live.
+// Fence returns the fenced version of the liveness record live, with a raised epoch (the counter of the node's
+// fencings); by is the fencing node. It must be written in a transaction that compares the revision of live.
 func Fence(live model.Live, by string) model.Live {
 	live.Epoch++
 	live.Fenced, live.By, live.CleanShutdown = true, by, false

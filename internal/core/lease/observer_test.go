@@ -84,6 +84,7 @@ func TestMissedRenewalsMakeNodeSuspect(t *testing.T) {
 	}
 }
 
+// The epoch is a counter that rises each time the node is fenced.
 func TestFenceRaisesEpochAndRecordsFencer(t *testing.T) {
 	l := live(3, 5*sec)
 	l.CleanShutdown = true

@@ -8,7 +8,8 @@ import (
 
 // Params are the lease timings. They must be the same on all nodes of a cluster.
 type Params struct {
-	// Lease (L) is how long after sending a renewal a node may run protected guests.
+	// Lease (L) is how long after sending a renewal a node may run HA-managed guests. The guard (the node's
+	// self-fencing daemon) freezes them by that deadline.
 	Lease time.Duration
 	// Renew (R) is the interval between renewals.
 	Renew time.Duration

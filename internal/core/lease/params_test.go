@@ -70,6 +70,8 @@ func TestValidateRejectsUnsafeTimings(t *testing.T) {
 	}
 }
 
+// A fence marker is a file on shared storage that tells a node to fence itself. It holds the node's new epoch, a
+// counter that rises each time the node is fenced.
 func TestFenceMarkerParsesOnlyItsOwnFormat(t *testing.T) {
 	for _, epoch := range []uint64{0, 7, 1<<64 - 1} {
 		b := lease.FormatFenceMarker(epoch)
@@ -84,6 +86,7 @@ func TestFenceMarkerParsesOnlyItsOwnFormat(t *testing.T) {
 	}
 }
 
+// The guard is the node's self-fencing daemon, which has timings of its own.
 func TestEveryProfileIsValidAndFitsGuard(t *testing.T) {
 	for name, want := range map[string]time.Duration{
 		"": 10520 * ms, lease.ProfileDefault: 10520 * ms, lease.ProfileFast: 5510 * ms, lease.ProfileSlow: 42080 * ms,

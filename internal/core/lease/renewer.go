@@ -14,8 +14,9 @@ type Identity struct {
 	Online int64
 	// OnlineAt is the same time on the boot clock.
 	OnlineAt time.Duration
-	// MinEpoch is the epoch known to this boot's guard, or 0. A missing record is created with it, so that the guard
-	// never sees the epoch decrease.
+	// MinEpoch is the epoch known to the guard (the node's self-fencing daemon) in this boot, or 0. The epoch is a
+	// counter that rises each time the node is fenced. A missing liveness record is created with MinEpoch, so that the
+	// guard never sees the epoch decrease.
 	MinEpoch uint64
 }
 
@@ -43,7 +44,7 @@ type (
 	}
 	// ReadMissing is the response to Read when there is no record.
 	ReadMissing struct{}
-	// FencedHandled says that the guard confirmed that all protected guests of epochs before Epoch are dead.
+	// FencedHandled says that the guard confirmed that all HA-managed guests of epochs before Epoch are dead.
 	FencedHandled struct{ Epoch uint64 }
 	// Leave says that the node is shutting down gracefully and has no running guests.
 	Leave struct{}
@@ -63,13 +64,13 @@ type (
 		Live       model.Live
 		IfRevision int64
 	}
-	// Extend tells the guard that protected guests of Epoch may run until Deadline.
+	// Extend tells the guard that HA-managed guests of Epoch may run until Deadline.
 	Extend struct {
 		Epoch    uint64
 		Deadline time.Duration
 	}
-	// Fenced says that the node was fenced. The caller must have the guard kill all groups of epochs before Epoch, and
-	// then report FencedHandled.
+	// Fenced says that the node was fenced. The caller must have the guard kill all groups (guests' cgroups) of epochs
+	// before Epoch, and then report FencedHandled.
 	Fenced struct{ Epoch uint64 }
 	// Removed says that this node's record was deleted or belongs to another machine. The caller must have the guard
 	// kill all groups of epochs before Epoch. The Renewer issues no further actions.
@@ -108,8 +109,8 @@ type attempt struct {
 	sent time.Duration
 }
 
-// Renewer renews this node's liveness record and determines until when the node may run protected guests. It is a
-// value; Step returns the next one.
+// Renewer renews this node's liveness record, the store key that holds its lease, and determines until when the node
+// may run HA-managed guests. It is a value; Step returns the next one.
 type Renewer struct {
 	p  Params
 	id Identity

@@ -34,7 +34,8 @@ func (d *dialogue) step(now time.Duration, ev lease.Event, want ...lease.Action)
 	}
 }
 
-// live returns the record that boot "b" writes in an attempt sent at the given time.
+// live returns the record that boot "b" writes in an attempt sent at the given time. epoch is the counter that rises
+// each time the node is fenced.
 func live(epoch uint64, sent time.Duration) model.Live {
 	return model.Live{BootID: "b", Epoch: epoch, Seq: uint64(sent / time.Microsecond), Online: 77}
 }
@@ -171,6 +172,8 @@ func TestReadsWithoutQuorumAreRateLimited(t *testing.T) {
 	d.step(2*sec+250*ms, lease.Tick{}, lease.Read{})
 }
 
+// The guard (the node's self-fencing daemon) outlives the liveness record, and rejects an epoch lower than one that it
+// has seen.
 func TestRejoiningNodeStartsAtGuardEpoch(t *testing.T) {
 	d := &dialogue{t, lease.NewRenewer(lease.DefaultParams(), lease.Identity{BootID: "b", Online: 77, MinEpoch: 3})}
 	d.step(1*sec, lease.Tick{}, lease.Read{})

@@ -468,6 +468,7 @@ func TestTargetStateMachine(t *testing.T) {
 
 func TestResolveDecisions(t *testing.T) {
 	src := Facts{Role: RoleSource, WasRunning: true, Grace: time.Second}
+	// EpochCurrent means that the target has not been fenced since the migration began.
 	tgt := Facts{Role: RoleTarget, WasRunning: true, EpochCurrent: true}
 	for _, c := range []struct {
 		name string

@@ -25,8 +25,8 @@ type Facts struct {
 	// before the migration record. On the target, it is that the revision that deleted the record created the
 	// configuration.
 	MemoryCurrent bool
-	// EpochCurrent is set if the target still has the epoch in the migration record, so that it may become the owner.
-	// It matters only on the target.
+	// EpochCurrent is set if the target still has the epoch (its fencing counter) that the migration record names: it
+	// has not been fenced since, and so may become the owner. It matters only on the target.
 	EpochCurrent bool
 	// NeedsConfirmation is Target.NeedsConfirmation. Resolve does not know whether the source has confirmed.
 	NeedsConfirmation bool

@@ -8,9 +8,9 @@ const (
 	ConfigPrefix    = "config/"
 	ClusterKey      = "cluster"    // Cluster
 	NodePrefix      = "node/"      // + name: Node
-	LivePrefix      = "live/"      // + name: Live
-	ProtectedPrefix = "protected/" // + vmid: Protected
-	IntentPrefix    = "intent/"    // + vmid: Intent
+	LivePrefix      = "live/"      // + name: Live, the node's lease
+	ProtectedPrefix = "protected/" // + vmid: Protected, which node may run an HA-managed guest
+	IntentPrefix    = "intent/"    // + vmid: Intent, a migration in progress
 	// + name: []TaskEvent, the node's recently started and finished tasks
 	TaskPrefix     = "task/"
 	JoinPrefix     = "join/"       // + secret id: one-time join secrets
@@ -88,7 +88,8 @@ func ParseGuestConfigKey(key string) (node string, id VMID, ok bool) {
 // FailoverKey is the store key of a guest's [Failover] from a lost node.
 func FailoverKey(id VMID, lost string) string { return FailoverPrefix + id.String() + "/" + lost }
 
-// LeftKey is the store key of the configuration lines that were dropped when a guest was recovered from a lost node.
+// LeftBehindKey is the store key of the configuration lines that were dropped when a guest was recovered from a lost
+// node.
 func LeftKey(id VMID, lost string) string { return LeftPrefix + id.String() + "/" + lost }
 
 // ParseFailoverKey is the inverse of FailoverKey; ok is false for other keys.

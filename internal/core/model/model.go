@@ -1,4 +1,4 @@
-// Package model defines Sauh's domain types: nodes, liveness records, guest ownership, migration intents and tasks. It
+// Package model defines Sauh's domain types: nodes, liveness records, guest ownership, migration records and tasks. It
 // is pure data, with no I/O, clock or goroutines.
 //
 // Each type documents its invariants. The store keys are in keys.go, and the errors shared between packages in
@@ -105,7 +105,7 @@ type Node struct {
 	PublicKey string `json:"public_key,omitempty"`
 	// WebURL is the origin at which browsers reach the node, from agent.json; "" means port 8006 of Mgmt.
 	WebURL string `json:"web_url,omitempty"`
-	// Level is the ha.Level of the node's last agent.
+	// Level is the compatibility level (ha.Level) of the node's last agent.
 	Level int `json:"level,omitempty"`
 }
 
@@ -135,7 +135,7 @@ type Live struct {
 	// Seq rises with each renewal attempt, committed or not, and tells the agent which attempt was committed. It never
 	// falls behind the boot clock in microseconds, so a restarted agent continues above it.
 	Seq uint64 `json:"seq"`
-	// Fenced means that the node must kill its protected guests and register again before it may run any.
+	// Fenced means that the node must kill its HA-managed guests and register again before it may run any.
 	Fenced bool `json:"fenced,omitempty"`
 	// By is the node that fenced this one.
 	By string `json:"by,omitempty"`
@@ -169,9 +169,9 @@ func (l Live) CoversGuest(id VMID) bool {
 // process on the node cannot write, but may run until the node's lease expires.
 func (l Live) Blocklists(id VMID) bool { return l.Fenced && l.Covers != "" && l.CoversGuest(id) }
 
-// Protected is a guest's protection record. It states that every process of the guest on Node runs under the guard, so
-// the guest may be taken over when Node's lease has expired. It is written only by Node, after its guard has confirmed,
-// or by the transaction that assigns the guest to Node.
+// Protected is a guest's protection record. It states that every process of the guest on Node is registered with the
+// guard (the node's self-fencing daemon), so the guest may be taken over when Node's lease has expired. It is written
+// only by Node, after its guard has confirmed, or by the transaction that assigns the guest to Node.
 type Protected struct {
 	Node string `json:"node"`
 }

@@ -24,10 +24,11 @@ type Orphan struct {
 	// Config is the configuration file, unchanged.
 	Config []byte `json:"config"`
 	// Stopped is set only with proof that the guest can no longer write on Node: the node is powered off or shut down
-	// in order, or the guest was under the guard and the lease has expired. Without it, a restore that could create a
-	// second writer requires the operator's confirmation.
+	// in order, or the guest was registered with the guard (the node's self-fencing daemon) and the lease has expired.
+	// Without it, a restore that could create a second writer requires the operator's confirmation.
 	Stopped bool `json:"stopped,omitempty"`
-	// Epoch is the epoch at which Node was fenced, for the fence marker that a restore writes. 0 writes none.
+	// Epoch is the epoch (fencing counter) at which Node was fenced. A restore writes it into the fence marker, the
+	// file on shared storage that tells Node to kill its old guests. 0 writes none.
 	Epoch uint64 `json:"epoch,omitempty"`
 }
 

@@ -215,10 +215,10 @@ func TestConditionsThatPreventBalancing(t *testing.T) {
 			all(c, func(g *place.Guest) { g.Storages = []string{"nas"} })
 		},
 		"a rule keeps them on their node": func(c *place.Cluster, _ *place.BalanceParams) {
-			c.Rules = compile(t, *c, near("near1", "vm:1,vm:2,vm:3,vm:4", "n1"))
+			c.Rules = compile(t, *c, nodeAffinity("near1", "vm:1,vm:2,vm:3,vm:4", "n1"))
 		},
 		"a soft rule would be violated": func(c *place.Cluster, _ *place.BalanceParams) {
-			c.Rules = compile(t, *c, with("with1", "vm:1,vm:2,vm:3,vm:4", "strict 0"))
+			c.Rules = compile(t, *c, keepTogether("with1", "vm:1,vm:2,vm:3,vm:4", "strict 0"))
 		},
 	}
 	for name, change := range tests {
@@ -250,7 +250,7 @@ func TestBalancerMovesPositiveAffinityGuestsTogether(t *testing.T) {
 		load(&c, sid, "n1", 1, 4096)
 	}
 	load(&c, "vm:5", "n3", 1, 1024)
-	c.Rules = compile(t, c, with("with1", "vm:2,vm:3")+apart("apart1", "vm:3,vm:5"))
+	c.Rules = compile(t, c, keepTogether("with1", "vm:2,vm:3")+keepApart("apart1", "vm:3,vm:5"))
 	moves := rebalance(c, place.DefaultBalanceParams())
 	if diff := cmp.Diff([]string{"vm:2 n1 n2", "vm:3 n1 n2"}, applyMoves(&c, moves)); diff != "" {
 		t.Errorf("moves differ (-want +got):\n%s", diff)

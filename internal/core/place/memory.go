@@ -18,7 +18,7 @@ type Memory struct {
 // Unbounded as Percent disables the memory limit.
 const Unbounded = -1
 
-// DefaultMemory returns the default policy. The reserve is for the agent, guard, store and kernel.
+// DefaultMemory returns the default policy. The reserve is for Sauh's daemons, etcd and the kernel.
 func DefaultMemory() Memory { return Memory{ReserveMiB: 1024, Percent: 100} }
 
 // FreeMiB returns the memory still available to guests, given the node's total and its guests' configured memory. It

@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 )
 
-// withNetworkFaults is n1 with six guests on network lab, and the empty nodes n2 and n3. faults has a letter for each
-// node: m if it lacks the bridge, p if it has a problem with it.
+// withNetworkFaults is n1 with six guests on the network "lab", and the empty nodes n2 and n3. faults has a letter for
+// each node: m if it lacks the bridge, p if it has a problem with it.
 func withNetworkFaults(faults string) place.Cluster {
 	c := place.Cluster{Mode: place.Static}
 	for i, name := range []string{"n1", "n2", "n3"} {

@@ -62,10 +62,10 @@ type class struct {
 // partners are the guests in the cluster that a guest's rules refer to.
 type partners struct {
 	together []int
-	apart    []apart
+	apart    []keepApart
 }
 
-type apart struct {
+type keepApart struct {
 	guest    int
 	rule     string
 	partners bool
@@ -291,7 +291,7 @@ func (p *Planner) partnersOf(r *rules.Resource) partners {
 	}
 	for _, a := range r.Apart {
 		if i, ok := p.bySID[a.SID]; ok {
-			out.apart = append(out.apart, apart{i, a.Rule, a.Partners})
+			out.apart = append(out.apart, keepApart{i, a.Rule, a.Partners})
 		}
 	}
 	p.partners[r] = out

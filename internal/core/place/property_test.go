@@ -44,7 +44,7 @@ func anyCluster(t *rapid.T) (place.Cluster, []pveconf.HARule) {
 		c.Nodes = append(c.Nodes, n)
 	}
 	c.Nodes = append(c.Nodes, place.Node{Name: "n9", State: place.Fenced, MemoryMiB: 8192, CPUs: 8, Measured: true})
-	rs := effective(t, &c)
+	rs := drawRules(t, &c)
 	for i := range rapid.IntRange(1, 10).Draw(t, "guests") {
 		g := place.Guest{
 			VMID: model.VMID(100 + i), Node: "n9", HA: true,
@@ -71,8 +71,8 @@ func anyCluster(t *rapid.T) (place.Cluster, []pveconf.HARule) {
 	return c, rs
 }
 
-// effective draws rules, sets c's, and returns those that were not dropped.
-func effective(t *rapid.T, c *place.Cluster) []pveconf.HARule {
+// drawRules draws rules, sets them in c, and returns those that were not dropped.
+func drawRules(t *rapid.T, c *place.Cluster) []pveconf.HARule {
 	var names, sids []string
 	var nodes []rules.Node
 	for _, n := range c.Nodes {
@@ -111,8 +111,8 @@ func effective(t *rapid.T, c *place.Cluster) []pveconf.HARule {
 	return rs
 }
 
-// broken names a strict rule that c's guests violate, or returns "".
-func broken(c place.Cluster, rs []pveconf.HARule) string {
+// violatedRule names a strict rule that c's guests violate, or returns "".
+func violatedRule(c place.Cluster, rs []pveconf.HARule) string {
 	nodes := map[string]place.Node{}
 	for _, n := range c.Nodes {
 		nodes[n.Name] = n
@@ -156,7 +156,7 @@ func TestNoPlacementViolatesAStrictRule(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c, rs := anyCluster(t)
 		c.Nodes[0].State = place.Fenced
-		if id := broken(c, rs); id != "" {
+		if id := violatedRule(c, rs); id != "" {
 			t.Fatalf("the generated cluster violates %s", id)
 		}
 		for _, pl := range place.WhatIf(c, "n0", "n9") {
@@ -165,7 +165,7 @@ func TestNoPlacementViolatesAStrictRule(t *testing.T) {
 					c.Guests[i].Node = pl.Node
 				}
 			}
-			if id := broken(c, rs); id != "" {
+			if id := violatedRule(c, rs); id != "" {
 				t.Fatalf("%s on %s violates %s", pl.Request.Name(), pl.Node, id)
 			}
 		}
@@ -191,7 +191,7 @@ func TestEvaluatedMovesSatisfyStrictRules(t *testing.T) {
 				c.Guests[i].Idle = true
 			}
 		}
-		if id := broken(c, rs); id != "" {
+		if id := violatedRule(c, rs); id != "" {
 			t.Errorf("%s is violated after %+v", id, moves)
 		}
 	})
@@ -292,7 +292,7 @@ func TestBalancingNeverIncreasesImbalanceOrOscillates(t *testing.T) {
 		}).Draw(t, "method")
 		var b place.Balancer
 		var history []string
-		was := broken(c, rs)
+		was := violatedRule(c, rs)
 		for now := time.Duration(0); now < 9*time.Minute; now += 15 * time.Second {
 			before := place.NewPlanner(c).Imbalance()
 			next, moves, _ := b.Step(now, c, p)
@@ -308,7 +308,7 @@ func TestBalancingNeverIncreasesImbalanceOrOscillates(t *testing.T) {
 				}
 			}
 			history = append(history, done...)
-			if is := broken(c, rs); was == "" && is != "" {
+			if is := violatedRule(c, rs); was == "" && is != "" {
 				t.Errorf("%v breaks %s", done, is)
 			}
 		}

@@ -31,16 +31,16 @@ func compile(t testing.TB, c place.Cluster, text string) *rules.Set {
 	return s
 }
 
-// near, with and apart write a rule.
-func near(id, resources, nodes string, more ...string) string {
+// nodeAffinity, keepTogether and keepApart return the text of a rule.
+func nodeAffinity(id, resources, nodes string, more ...string) string {
 	return fmt.Sprintf("node-affinity: %s\n\tresources %s\n\tnodes %s\n", id, resources, nodes) + lines(more)
 }
 
-func with(id, resources string, more ...string) string {
+func keepTogether(id, resources string, more ...string) string {
 	return fmt.Sprintf("resource-affinity: %s\n\tresources %s\n\taffinity positive\n", id, resources) + lines(more)
 }
 
-func apart(id, resources string, more ...string) string {
+func keepApart(id, resources string, more ...string) string {
 	return fmt.Sprintf("resource-affinity: %s\n\tresources %s\n\taffinity negative\n", id, resources) + lines(more)
 }
 
@@ -90,87 +90,87 @@ func TestRulesDetermineRecoveryTarget(t *testing.T) {
 			nodes, "", []place.Guest{ha(101, "n1"), ha(102, "n2")}, "n3", "",
 		},
 		"nodes of the affinity rule": {
-			nodes, near("near1", "vm:100", "n2"), []place.Guest{ha(101, "n2")}, "n2", "",
+			nodes, nodeAffinity("near1", "vm:100", "n2"), []place.Guest{ha(101, "n2")}, "n2", "",
 		},
 		"highest available priority": {
-			off("n3"), near("near1", "vm:100", "n3:9,n2:5,n1:1"), []place.Guest{ha(101, "n2")}, "n2", "",
+			off("n3"), nodeAffinity("near1", "vm:100", "n3:9,n2:5,n1:1"), []place.Guest{ha(101, "n2")}, "n2", "",
 		},
-		"another node if the affinity is not strict": {off("n2"), near("near1", "vm:100", "n2"), nil, "n1", ""},
+		"another node if the affinity is not strict": {off("n2"), nodeAffinity("near1", "vm:100", "n2"), nil, "n1", ""},
 		"none if it is strict": {
-			off("n2"), near("near1", "vm:100", "n2", "strict 1"), nil, "", "n1 is not listed in rule near1",
+			off("n2"), nodeAffinity("near1", "vm:100", "n2", "strict 1"), nil, "", "n1 is not listed in rule near1",
 		},
 		"the next priority if the highest is full": {
-			nodes, near("near1", "vm:100", "n2"), []place.Guest{guest(101, "n2", 16000)}, "n1", "",
+			nodes, nodeAffinity("near1", "vm:100", "n2"), []place.Guest{guest(101, "n2", 16000)}, "n1", "",
 		},
 		"with its partners": {
-			nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3"), ha(102, "n3"), ha(103, "n3")}, "n3", "",
+			nodes, keepTogether("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3"), ha(102, "n3"), ha(103, "n3")}, "n3", "",
 		},
 		"with most of its partners": {
-			nodes, with("with1", "vm:100,vm:101,vm:102,vm:103"),
+			nodes, keepTogether("with1", "vm:100,vm:101,vm:102,vm:103"),
 			[]place.Guest{ha(101, "n1"), ha(102, "n3"), ha(103, "n3")},
 			"n3", "",
 		},
 		"on the partners' migration target": {
-			nodes, with("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3", target("n2"))}, "n2", "",
+			nodes, keepTogether("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3", target("n2"))}, "n2", "",
 		},
 		"nowhere else, even if the node is full": {
-			nodes, with("with1", "vm:100,vm:101"),
+			nodes, keepTogether("with1", "vm:100,vm:101"),
 			[]place.Guest{guest(101, "n3", 16000)},
 			"",
 			"the guests that it must stay with are on n3, not on n1",
 		},
 		"away from guests that it must avoid": {
-			nodes, apart("apart1", "vm:100,vm:101"),
+			nodes, keepApart("apart1", "vm:100,vm:101"),
 			[]place.Guest{ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3")},
 			"n3", "",
 		},
 		"away from their migration source and target": {
-			nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", target("n2"))}, "n3", "",
+			nodes, keepApart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", target("n2"))}, "n3", "",
 		},
 		"a stopped guest is not avoided": {
-			nodes, apart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", idle)}, "n1", "",
+			nodes, keepApart("apart1", "vm:100,vm:101"), []place.Guest{ha(101, "n1", idle)}, "n1", "",
 		},
 		"away from guests that a partner must avoid": {
-			nodes, with("with1", "vm:100,vm:101") + apart("apart1", "vm:101,vm:102"),
+			nodes, keepTogether("with1", "vm:100,vm:101") + keepApart("apart1", "vm:101,vm:102"),
 			[]place.Guest{ha(102, "n1")},
 			"n2", "",
 		},
 		"with its partners, even at a lower priority": {
-			nodes, with("with1", "vm:100,vm:101") + near("near1", "vm:100", "n2"),
+			nodes, keepTogether("with1", "vm:100,vm:101") + nodeAffinity("near1", "vm:100", "n2"),
 			[]place.Guest{ha(101, "n3")},
 			"n3",
 			"",
 		},
 		"waits if only excluded nodes remain": {
-			nodes, with("with1", "vm:100,vm:101") + apart("apart1", "vm:100,vm:102"),
+			nodes, keepTogether("with1", "vm:100,vm:101") + keepApart("apart1", "vm:100,vm:102"),
 			[]place.Guest{ha(101, "n3"), ha(102, "n3")},
 			"",
 			"n3 hosts vm:102, and rule apart1 keeps the two guests apart",
 		},
 		"away from the partners of a guest that a partner must avoid": {
-			nodes, with("with1", "vm:100,vm:101") + with("with2", "vm:102,vm:103") + apart("apart1", "vm:101,vm:103"),
+			nodes, keepTogether("with1", "vm:100,vm:101") + keepTogether("with2", "vm:102,vm:103") + keepApart("apart1", "vm:101,vm:103"),
 			[]place.Guest{ha(102, "n1"), ha(104, "n2"), ha(105, "n2"), ha(106, "n3"), ha(107, "n3"), ha(108, "n3")},
 			"n2", "",
 		},
 		"apart and on few nodes": {
-			nodes, apart("apart1", "vm:100,vm:101") + near("near1", "vm:100,vm:101", "n1,n2", "strict 1"),
+			nodes, keepApart("apart1", "vm:100,vm:101") + nodeAffinity("near1", "vm:100,vm:101", "n1,n2", "strict 1"),
 			[]place.Guest{ha(101, "n1")},
 			"n2", "",
 		},
 		"a soft rule decides among nodes": {
-			nodes, apart("soft1", "vm:100,vm:101", "strict 0"), []place.Guest{
+			nodes, keepApart("soft1", "vm:100,vm:101", "strict 0"), []place.Guest{
 				ha(101, "n1"), ha(102, "n2"), ha(103, "n2"), ha(104, "n3"), ha(105, "n3"), ha(106, "n3"),
 			}, "n2", "",
 		},
 		"the heavier soft rule wins": {
 			nodes,
-			apart("soft1", "vm:100,vm:101", "strict 0", "weight 5") + with("soft2", "vm:100,vm:101", "strict 0",
+			keepApart("soft1", "vm:100,vm:101", "strict 0", "weight 5") + keepTogether("soft2", "vm:100,vm:101", "strict 0",
 				"weight 6"),
 			[]place.Guest{ha(101, "n3")},
 			"n3", "",
 		},
 		"violating a soft rule is better than no node": {
-			off("n2"), apart("soft1", "vm:100,vm:101", "strict 0") + near("near1", "vm:100", "n1", "strict 1"),
+			off("n2"), keepApart("soft1", "vm:100,vm:101", "strict 0") + nodeAffinity("near1", "vm:100", "n1", "strict 1"),
 			[]place.Guest{ha(101, "n1")},
 			"n1", "",
 		},
@@ -193,24 +193,24 @@ func TestRulesDetermineRecoveryTarget(t *testing.T) {
 func TestFailureDomainsAreKept(t *testing.T) {
 	nodes := []place.Node{node("n1", rack("a")), node("n2", rack("a")), node("n3", rack("b")), node("n4")}
 	tests := map[string]struct{ rules, on, want, why string }{
-		"apart by rack":    {apart("apart1", "vm:100,vm:101", "domain rack"), "n1", "n3", ""},
-		"together by rack": {with("with1", "vm:100,vm:101", "domain rack"), "n3", "n3", ""},
+		"apart by rack":    {keepApart("apart1", "vm:100,vm:101", "domain rack"), "n1", "n3", ""},
+		"together by rack": {keepTogether("with1", "vm:100,vm:101", "domain rack"), "n3", "n3", ""},
 		"apart by rack, soft rule": {
-			apart("apart1", "vm:100,vm:101", "domain rack", "strict 0"), "n2", "n3", "",
+			keepApart("apart1", "vm:100,vm:101", "domain rack", "strict 0"), "n2", "n3", "",
 		},
 		"a partner counts too": {
-			with("with1", "vm:100,vm:102") + apart("apart1", "vm:102,vm:101", "domain rack"), "n1", "n3", "",
+			keepTogether("with1", "vm:100,vm:102") + keepApart("apart1", "vm:102,vm:101", "domain rack"), "n1", "n3", "",
 		},
 		"a node without a label": {
-			apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2,n4", "strict 1"), "n1", "",
+			keepApart("apart1", "vm:100,vm:101", "domain rack") + nodeAffinity("near1", "vm:100", "n2,n4", "strict 1"), "n1", "",
 			"n4 has no rack label, which rule apart1 requires",
 		},
 		"the rack is taken": {
-			apart("apart1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n2", "strict 1"), "n1", "",
+			keepApart("apart1", "vm:100,vm:101", "domain rack") + nodeAffinity("near1", "vm:100", "n2", "strict 1"), "n1", "",
 			"n2 is in the same rack as a guest that rule apart1 keeps apart from this one",
 		},
 		"a different rack from its partners": {
-			with("with1", "vm:100,vm:101", "domain rack") + near("near1", "vm:100", "n3", "strict 1"), "n1", "",
+			keepTogether("with1", "vm:100,vm:101", "domain rack") + nodeAffinity("near1", "vm:100", "n3", "strict 1"), "n1", "",
 			"n3 is in a different rack from the guests that rule with1 keeps together with this one",
 		},
 	}
@@ -234,7 +234,7 @@ func TestBundleIsRecoveredOnNodeThatFitsAll(t *testing.T) {
 			{VMID: 104, Node: "n2", MemoryMiB: 100}, // n1 has the fewest guests
 		},
 	}
-	c.Rules = compile(t, c, with("with1", "vm:100,vm:101,vm:102,vm:103"))
+	c.Rules = compile(t, c, keepTogether("with1", "vm:100,vm:101,vm:102,vm:103"))
 	for _, g := range place.WhatIf(c) {
 		t.Errorf("no node has failed, but %s moves", g.Request.Name())
 	}
@@ -265,61 +265,61 @@ func TestGuestStaysOnAllowedNode(t *testing.T) {
 			"", []place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n1")}, "",
 		},
 		"a higher priority": {
-			near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1")}, "vm:100 n1 n2",
+			nodeAffinity("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1")}, "vm:100 n1 n2",
 		},
 		"failback disabled": {
-			near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", noFailback)}, "",
+			nodeAffinity("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", noFailback)}, "",
 		},
 		"failback disabled, but the node is not allowed": {
-			near("near1", "vm:100", "n2", "strict 1"), []place.Guest{ha(100, "n1", noFailback)}, "vm:100 n1 n2",
+			nodeAffinity("near1", "vm:100", "n2", "strict 1"), []place.Guest{ha(100, "n1", noFailback)}, "vm:100 n1 n2",
 		},
 		"the higher priority is full": {
-			near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1"), guest(101, "n2", 16000)}, "",
+			nodeAffinity("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1"), guest(101, "n2", 16000)}, "",
 		},
 		"not twice": {
-			near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", target("n2"))}, "",
+			nodeAffinity("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n1", target("n2"))}, "",
 		},
 		"apart, but on one node": {
-			apart("apart1", "vm:100,vm:101"),
+			keepApart("apart1", "vm:100,vm:101"),
 			[]place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n2")},
 			"vm:100 n1 n3, vm:101 n1 n2",
 		},
 		"together, but on two nodes": {
-			with("with1", "vm:100,vm:101,vm:102"),
+			keepTogether("with1", "vm:100,vm:101,vm:102"),
 			[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n2")},
 			"vm:100 n1 n2",
 		},
 		"a bundle follows to its preferred nodes": {
-			with("with1", "vm:100,vm:101") + near("near1", "vm:101", "n3"),
+			keepTogether("with1", "vm:100,vm:101") + nodeAffinity("near1", "vm:101", "n3"),
 			[]place.Guest{ha(100, "n1"), ha(101, "n1")},
 			"vm:100 n1 n3, vm:101 n1 n3",
 		},
 		"the whole bundle does not fit there": {
-			with("with1", "vm:100,vm:101") + near("near1", "vm:101", "n3"),
+			keepTogether("with1", "vm:100,vm:101") + nodeAffinity("near1", "vm:101", "n3"),
 			[]place.Guest{ha(100, "n1"), ha(101, "n1"), guest(102, "n3", 15000)},
 			"",
 		},
 		"partners of an avoided guest cause no migration": {
-			with("with1", "vm:100,vm:101") + with("with2", "vm:102,vm:103") + apart("apart1", "vm:101,vm:103"),
+			keepTogether("with1", "vm:100,vm:101") + keepTogether("with2", "vm:102,vm:103") + keepApart("apart1", "vm:101,vm:103"),
 			[]place.Guest{ha(100, "n1"), ha(102, "n1")},
 			"",
 		},
 		"a soft rule causes no migration": {
-			apart("soft1", "vm:100,vm:101", "strict 0"), []place.Guest{ha(100, "n1"), ha(101, "n1")}, "",
+			keepApart("soft1", "vm:100,vm:101", "strict 0"), []place.Guest{ha(100, "n1"), ha(101, "n1")}, "",
 		},
 		"maintenance evacuates the guest":     {"", []place.Guest{ha(100, "n4")}, "vm:100 n4 n1"},
 		"it goes back after the maintenance":  {"", []place.Guest{ha(100, "n1", home("n2"))}, "vm:100 n1 n2"},
 		"it waits for the maintenance to end": {"", []place.Guest{ha(100, "n1", home("n4"))}, ""},
 		"a guest of a lost node is not evaluated": {
-			near("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n9")}, "",
+			nodeAffinity("near1", "vm:100", "n1:1,n2:2"), []place.Guest{ha(100, "n9")}, "",
 		},
 		"a guest that is not an HA resource": {
-			near("near1", "vm:100", "n2", "strict 1"), []place.Guest{guest(100, "n1", 1024)}, "",
+			nodeAffinity("near1", "vm:100", "n2", "strict 1"), []place.Guest{guest(100, "n1", 1024)}, "",
 		},
 		// The other guests' targets count, so none moves to a node that it would have to leave again.
 		"cyclic preferences": {
-			near("near1", "vm:100", "n2") + near("near2", "vm:101", "n3") + near("near3", "vm:102", "n1") +
-				apart("apart1", "vm:100,vm:101,vm:102"),
+			nodeAffinity("near1", "vm:100", "n2") + nodeAffinity("near2", "vm:101", "n3") + nodeAffinity("near3", "vm:102", "n1") +
+				keepApart("apart1", "vm:100,vm:101,vm:102"),
 			[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n3")},
 			"",
 		},
@@ -361,9 +361,9 @@ func TestAfterAFailedStartTheNextNodeIsTried(t *testing.T) {
 		"the best of the others":                      {"", []string{"n2"}, "n3"},
 		"then the last":                               {"", []string{"n2", "n3"}, "n1"},
 		"then none":                                   {"", []string{"n2", "n3", "n1"}, ""},
-		"stays within the highest priority":           {near("near1", "vm:100", "n2"), []string{"n2"}, ""},
-		"may leave its partners":                      {with("with1", "vm:100,vm:101"), []string{"n2"}, "n3"},
-		"but does not join guests that it must avoid": {apart("apart1", "vm:100,vm:102"), []string{"n2", "n3"}, ""},
+		"stays within the highest priority":           {nodeAffinity("near1", "vm:100", "n2"), []string{"n2"}, ""},
+		"may leave its partners":                      {keepTogether("with1", "vm:100,vm:101"), []string{"n2"}, "n3"},
+		"but does not join guests that it must avoid": {keepApart("apart1", "vm:100,vm:102"), []string{"n2", "n3"}, ""},
 		"the next node after its own, by score":       {"", nil, "n1"},
 	}
 	for name, tt := range tests {
@@ -384,8 +384,8 @@ func TestCheckValidatesRequestedMigrationTarget(t *testing.T) {
 		Nodes:  []place.Node{node("n1"), node("n2"), node("n3", memory(2048)), node("n4", state(place.Offline))},
 		Guests: []place.Guest{ha(100, "n1"), ha(101, "n1"), ha(102, "n1"), ha(103, "n2"), ha(104, "n1"), ha(105, "n1")},
 	}
-	c.Rules = compile(t, c, with("with1", "vm:100,vm:101,vm:102")+apart("apart1", "vm:103,vm:104")+
-		near("near1", "vm:104", "n1")+near("near2", "vm:105", "n1", "strict 1"))
+	c.Rules = compile(t, c, keepTogether("with1", "vm:100,vm:101,vm:102")+keepApart("apart1", "vm:103,vm:104")+
+		nodeAffinity("near1", "vm:104", "n1")+nodeAffinity("near2", "vm:105", "n1", "strict 1"))
 	tests := []struct {
 		sid, to, refusal string
 		with             []string
@@ -413,16 +413,16 @@ func TestCheckValidatesRequestedMigrationTarget(t *testing.T) {
 }
 
 func TestMaintenanceAvoidsAnUnreadyNode(t *testing.T) {
-	preferred := near("near1", "vm:100", "n1")
+	preferred := nodeAffinity("near1", "vm:100", "n1")
 	for name, tt := range map[string]struct {
 		rules, want string
 		guests      []place.Guest
 	}{
 		"another node":  {preferred, "n2", []place.Guest{ha(100, "n4")}},
-		"no other node": {near("near1", "vm:100", "n1", "strict 1"), "n1", []place.Guest{ha(100, "n4")}},
+		"no other node": {nodeAffinity("near1", "vm:100", "n1", "strict 1"), "n1", []place.Guest{ha(100, "n4")}},
 		"a failback":    {preferred, "n1", []place.Guest{ha(100, "n2")}},
 		"its partner": {
-			preferred + with("with1", "vm:100,vm:101"), "n1", []place.Guest{ha(100, "n4"), ha(101, "n1")},
+			preferred + keepTogether("with1", "vm:100,vm:101"), "n1", []place.Guest{ha(100, "n4"), ha(101, "n1")},
 		},
 	} {
 		nodes := []place.Node{node("n1"), node("n2"), node("n4", state(place.Maintenance))}

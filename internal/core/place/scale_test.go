@@ -18,9 +18,9 @@ const (
 	rackSize              = 40
 )
 
-// big is a cluster of racks of 40 nodes; of each 20 guests two are a bundle, two are apart by node, two by rack, two
-// prefer nodes of their rack, and some go there.
-func big(t testing.TB, mode place.Mode) place.Cluster {
+// largeCluster returns a cluster with racks of 40 nodes. Of every 20 guests, two must stay together, two must be on
+// different nodes, two in different racks, and two prefer nodes of their own rack.
+func largeCluster(t testing.TB, mode place.Mode) place.Cluster {
 	r := rand.New(rand.NewPCG(7, 11))
 	c := place.Cluster{Mode: mode, Memory: place.Memory{ReserveMiB: 1024}}
 	for i := range manyNodes {
@@ -44,10 +44,10 @@ func big(t testing.TB, mode place.Mode) place.Cluster {
 		})
 		if i%20 == 0 {
 			id := func(k int) string { return fmt.Sprintf("vm:%d", 1000+i+k) }
-			text.WriteString(with(fmt.Sprintf("with%d", i), id(0)+","+id(1)))
-			text.WriteString(apart(fmt.Sprintf("apart%d", i), id(2)+","+id(3)))
-			text.WriteString(apart(fmt.Sprintf("racks%d", i), id(4)+","+id(5), "domain rack", "strict 0"))
-			text.WriteString(near(fmt.Sprintf("near%d", i), id(6)+","+id(7),
+			text.WriteString(keepTogether(fmt.Sprintf("with%d", i), id(0)+","+id(1)))
+			text.WriteString(keepApart(fmt.Sprintf("apart%d", i), id(2)+","+id(3)))
+			text.WriteString(keepApart(fmt.Sprintf("racks%d", i), id(4)+","+id(5), "domain rack", "strict 0"))
+			text.WriteString(nodeAffinity(fmt.Sprintf("near%d", i), id(6)+","+id(7),
 				fmt.Sprintf("n%03d:1,n%03d:2", (i+6)%manyNodes, (i+9)%manyNodes)))
 		}
 	}
@@ -59,7 +59,7 @@ func modes() []place.Mode { return []place.Mode{place.Basic, place.Static, place
 
 func TestBigClustersAreEvaluatedAndPlanned(t *testing.T) {
 	for _, mode := range modes() {
-		c := big(t, mode)
+		c := largeCluster(t, mode)
 		if len(place.NewPlanner(c).Evaluate()) == 0 {
 			t.Errorf("%s: the evaluation moves no guest", mode)
 		}
@@ -86,7 +86,7 @@ func rackOf(c place.Cluster) []string {
 // inEachMode requires work on a big cluster to take at most limit times as long as encoding its guests as JSON.
 func inEachMode(b *testing.B, limit float64, work func(place.Cluster)) {
 	for _, mode := range modes() {
-		c := big(b, mode)
+		c := largeCluster(b, mode)
 		encode := func() {
 			if _, err := json.Marshal(c.Guests); err != nil {
 				b.Fatal(err)
@@ -105,7 +105,7 @@ func BenchmarkLoseARack(b *testing.B) {
 }
 
 func BenchmarkLoseARackWithoutRoom(b *testing.B) {
-	c := big(b, place.Dynamic)
+	c := largeCluster(b, place.Dynamic)
 	c.Memory.ReserveMiB = 1 << 20
 	lost := rackOf(c)
 	for b.Loop() {
@@ -114,7 +114,7 @@ func BenchmarkLoseARackWithoutRoom(b *testing.B) {
 }
 
 func BenchmarkRebalance(b *testing.B) {
-	c := big(b, place.Dynamic)
+	c := largeCluster(b, place.Dynamic)
 	p := place.DefaultBalanceParams()
 	for _, method := range []place.Method{place.BruteForce, place.TOPSIS} {
 		p.Method, p.Threshold, p.Margin = method, 0.001, 0
@@ -127,7 +127,7 @@ func BenchmarkRebalance(b *testing.B) {
 }
 
 func BenchmarkFailuresToTolerate(b *testing.B) {
-	c := big(b, place.Dynamic)
+	c := largeCluster(b, place.Dynamic)
 	for b.Loop() {
 		if got := place.FailuresToTolerate(c, 0); got.Nodes != 1 {
 			b.Fatal(got.Nodes, got.Failed, len(got.Unplaced))

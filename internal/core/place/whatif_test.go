@@ -18,7 +18,7 @@ func TestWhatIfListsTargetsAndUnplacedGuests(t *testing.T) {
 			ha(105, "n3", func(g *place.Guest) { g.MemoryMiB = 4000 }),
 		},
 	}
-	c.Rules = compile(t, c, near("near1", "vm:101", "n1", "strict 1"))
+	c.Rules = compile(t, c, nodeAffinity("near1", "vm:101", "n1", "strict 1"))
 	got := map[string]string{}
 	for _, pl := range place.WhatIf(c, "n1", "n1", "n9") {
 		got[pl.Request.Name()] = pl.Node
@@ -66,13 +66,13 @@ func TestFailuresToTolerate(t *testing.T) {
 		},
 		"none: a guest is bound to one node": {
 			[]place.Guest{ha(100, "n2")},
-			near("near1", "vm:100", "n2", "strict 1"), 0,
+			nodeAffinity("near1", "vm:100", "n2", "strict 1"), 0,
 			place.Tolerance{Exact: true, Failed: []string{"n2"}},
 			"vm:100",
 		},
 		"none: all nodes are needed": {
 			[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n3")},
-			apart("apart1", "vm:100,vm:101,vm:102"), 0,
+			keepApart("apart1", "vm:100,vm:101,vm:102"), 0,
 			place.Tolerance{Exact: true, Failed: []string{"n1"}},
 			"vm:100",
 		},

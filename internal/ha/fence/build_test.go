@@ -37,8 +37,8 @@ func env(c *fencetest.Ceph) fence.Env {
 	return e
 }
 
-// tested returns an Env in which the methods have passed a fence test without a power-off.
-func tested(cfg []pveconf.FenceMethod, n fence.Node) fence.Env {
+// testedEnv returns an Env in which the methods have passed a fence test without a power-off.
+func testedEnv(cfg []pveconf.FenceMethod, n fence.Node) fence.Env {
 	e := env(nil)
 	set := fence.Build(cfg, n, e)
 	defer set.Close()
@@ -58,8 +58,9 @@ func parse(t *testing.T, text string) []pveconf.FenceMethod {
 	return m
 }
 
-// expiring shortens the timeouts that a test expects to expire. The others stay out of reach of a slow machine.
-func expiring(section string, queryErr, fenceErr error) string {
+// withShortTimeouts shortens the timeouts that a test expects to expire. The others stay too long to expire even on a
+// slow machine.
+func withShortTimeouts(section string, queryErr, fenceErr error) string {
 	if errors.Is(queryErr, fence.ErrTimeout) {
 		section = strings.Replace(section, "\task-timeout 60", "\task-timeout 0.1", 1)
 	}
@@ -134,12 +135,12 @@ func TestIPMIFencingAndFaults(t *testing.T) {
 			if c.fault != nil {
 				c.fault(sim)
 			}
-			text := expiring(ipmiSection(sim.Address, c.section), c.queryErr, c.fenceErr)
+			text := withShortTimeouts(ipmiSection(sim.Address, c.section), c.queryErr, c.fenceErr)
 			if strings.Contains(c.section, "user") {
 				text = strings.Replace(text, "\tuser admin\n", "", 1)
 			}
 			cfg := parse(t, text)
-			set := fence.Build(cfg, c.node, tested(cfg, c.node))
+			set := fence.Build(cfg, c.node, testedEnv(cfg, c.node))
 			t.Cleanup(set.Close)
 			wantOutcome(t, "query", set.Query(t.Context(), noSigns), c.queryErr)
 			wantOutcome(t, "fence", set.Fence(t.Context(), time.Hour, noSigns, nil), c.fenceErr)
@@ -186,8 +187,8 @@ func TestRedfishFencingAndFaults(t *testing.T) {
 				_ = machine.PowerOff(t.Context())
 			}
 			address, pin := fencetest.StartRedfish(t, b)
-			cfg := parse(t, expiring(redfishSection(address, pin, ""), c.queryErr, c.fenceErr))
-			set := fence.Build(cfg, n2, tested(cfg, n2))
+			cfg := parse(t, withShortTimeouts(redfishSection(address, pin, ""), c.queryErr, c.fenceErr))
+			set := fence.Build(cfg, n2, testedEnv(cfg, n2))
 			t.Cleanup(set.Close)
 			wantOutcome(t, "query", set.Query(t.Context(), noSigns), c.queryErr)
 			wantOutcome(t, "fence", set.Fence(t.Context(), time.Hour, noSigns, nil), c.fenceErr)
@@ -207,7 +208,7 @@ func TestLyingBMCIsExposedByFenceTestAndSignsOfLife(t *testing.T) {
 	b.SetFault(bmc.Lie)
 	address, pin := fencetest.StartRedfish(t, b)
 	cfg := parse(t, redfishSection(address, pin, ""))
-	e := tested(cfg, n2)
+	e := testedEnv(cfg, n2)
 	set := fence.Build(cfg, n2, e)
 	defer set.Close()
 	alive := func() []core.Sign { return []core.Sign{{Kind: core.Heartbeat, At: e.Now()}} }

@@ -22,8 +22,8 @@ const (
 
 var errBroken = errors.New("broken")
 
-// fake is a BMC for synctest. It reports power after delay.
-type fake struct {
+// fakeBMC is a BMC for synctest. It reports power after delay.
+type fakeBMC struct {
 	delay, offAfter            time.Duration
 	id                         string
 	ignoresContext, dropsFirst bool // dropsFirst drops the first command
@@ -39,12 +39,12 @@ func clock(start time.Time) func() time.Duration {
 	return func() time.Duration { return time.Since(start) + time.Hour }
 }
 
-type timed struct {
-	*fake
+type clockedBMC struct {
+	*fakeBMC
 	now func() time.Duration
 }
 
-func (b timed) Status(ctx context.Context) (core.Reading, error) {
+func (b clockedBMC) Status(ctx context.Context) (core.Reading, error) {
 	r := core.Reading{Power: b.power, UUID: b.id, Asked: b.now()}
 	if !b.offAt.IsZero() && !time.Now().Before(b.offAt) {
 		r.Power = core.Off
@@ -67,7 +67,7 @@ func (b timed) Status(ctx context.Context) (core.Reading, error) {
 	return r, nil
 }
 
-func (b timed) PowerOff(ctx context.Context, identify func(string) error) error {
+func (b clockedBMC) PowerOff(ctx context.Context, identify func(string) error) error {
 	if err := identify(b.id); err != nil {
 		return err
 	}
@@ -82,13 +82,13 @@ func (b timed) PowerOff(ctx context.Context, identify func(string) error) error 
 }
 
 // buildMethod returns a Method for b that has passed its fence test.
-func buildMethod(name string, b *fake, now func() time.Duration) fence.Method {
+func buildMethod(name string, b *fakeBMC, now func() time.Duration) fence.Method {
 	m := core.Method{
 		Name: name, Node: "n2", Kind: core.Power, UUID: uuid, MinOffTime: 400 * time.Millisecond, Digest: "d",
 		LastTest: core.TestResult{Digest: "d", At: 1},
 	}
 	return fence.Method{
-		Method: m, Fencer: fence.Power(timed{b, now}, m), QueryTimeout: 2 * time.Second, Timeout: 10 * time.Second,
+		Method: m, Fencer: fence.Power(clockedBMC{b, now}, m), QueryTimeout: 2 * time.Second, Timeout: 10 * time.Second,
 	}
 }
 
@@ -109,7 +109,7 @@ func reasons(o fence.Outcome) map[string]string {
 func TestQueryProvesPowerOffAfterVerifyGap(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
-		b := &fake{id: uuid, power: core.Off, delay: 5 * time.Millisecond}
+		b := &fakeBMC{id: uuid, power: core.Off, delay: 5 * time.Millisecond}
 		set := fence.NewSet("n2", nil, now, buildMethod("a", b, now))
 		defer set.Close()
 		got := set.Query(t.Context(), noSigns)
@@ -129,7 +129,7 @@ func TestQueryProvesPowerOffAfterVerifyGap(t *testing.T) {
 func TestQueryOfRunningNodeReadsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
-		b := &fake{id: uuid, power: core.On}
+		b := &fakeBMC{id: uuid, power: core.On}
 		set := fence.NewSet("n2", nil, now, buildMethod("a", b, now))
 		defer set.Close()
 		got := set.Query(t.Context(), noSigns)
@@ -143,9 +143,9 @@ func TestTheFirstProofWinsAndTheOthersAreCancelled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		set := fence.NewSet("n2", nil, now,
-			buildMethod("hangs", &fake{id: uuid, power: core.On, delay: time.Hour}, now),
-			buildMethod("slow", &fake{id: uuid, power: core.On, offAfter: 5 * time.Second}, now),
-			buildMethod("fast", &fake{id: uuid, power: core.On, offAfter: time.Second}, now))
+			buildMethod("hangs", &fakeBMC{id: uuid, power: core.On, delay: time.Hour}, now),
+			buildMethod("slow", &fakeBMC{id: uuid, power: core.On, offAfter: 5 * time.Second}, now),
+			buildMethod("fast", &fakeBMC{id: uuid, power: core.On, offAfter: time.Second}, now))
 		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
 		want := map[string]string{
 			"hangs": fence.ErrSuperseded.Error(), "slow": fence.ErrSuperseded.Error(), "fast": "proof",
@@ -167,7 +167,7 @@ func TestMethodIgnoringItsDeadlineIsAbandoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		set := fence.NewSet("n2", nil, now,
-			buildMethod("deaf", &fake{id: uuid, power: core.Off, delay: time.Hour, ignoresContext: true}, now))
+			buildMethod("deaf", &fakeBMC{id: uuid, power: core.Off, delay: time.Hour, ignoresContext: true}, now))
 		got := set.Query(t.Context(), noSigns)
 		if took := time.Since(start); got.Proof != nil || !errors.Is(got.Results[0].Err, fence.ErrTimeout) ||
 			took > 2500*time.Millisecond {
@@ -183,7 +183,7 @@ func TestMethodIgnoringItsDeadlineIsAbandoned(t *testing.T) {
 func TestHigherOrderMethodsRunAfterLowerOnesFail(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
-		last, first := &fake{id: uuid, power: core.On}, &fake{id: uuid, power: core.On, delay: time.Hour}
+		last, first := &fakeBMC{id: uuid, power: core.On}, &fakeBMC{id: uuid, power: core.On, delay: time.Hour}
 		second := buildMethod("second", last, now)
 		second.Order = 1
 		set := fence.NewSet("n2", nil, now, second, buildMethod("first", first, now))
@@ -203,7 +203,7 @@ func TestHigherOrderMethodsRunAfterLowerOnesFail(t *testing.T) {
 func TestNodeRespondingDuringDelayIsNotFenced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
-		b := &fake{id: uuid, power: core.On}
+		b := &fakeBMC{id: uuid, power: core.On}
 		m := buildMethod("a", b, now)
 		m.Delay = 2 * time.Second
 		set := fence.NewSet("n2", nil, now, m)
@@ -221,7 +221,7 @@ func TestNodeRespondingDuringDelayIsNotFenced(t *testing.T) {
 func TestSignOfLifeAfterReadingVoidsProof(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
-		set := fence.NewSet("n2", nil, now, buildMethod("liar", &fake{id: uuid, power: core.Off}, now))
+		set := fence.NewSet("n2", nil, now, buildMethod("liar", &fakeBMC{id: uuid, power: core.Off}, now))
 		defer set.Close()
 		heard := now() + 100*time.Millisecond
 		got := set.Query(t.Context(), func() []core.Sign { return []core.Sign{{Kind: core.Renewal, At: heard}} })
@@ -234,7 +234,7 @@ func TestSignOfLifeAfterReadingVoidsProof(t *testing.T) {
 func TestOtherMachinesBMCIsNeitherTrustedNorUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
-		b := &fake{id: other, power: core.Off}
+		b := &fakeBMC{id: other, power: core.Off}
 		set := fence.NewSet("n2", nil, now, buildMethod("stranger", b, now))
 		defer set.Close()
 		for _, got := range []fence.Outcome{
@@ -250,7 +250,7 @@ func TestOtherMachinesBMCIsNeitherTrustedNorUsed(t *testing.T) {
 func TestMethodWithFailedFenceTestIsNotQueried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
-		b := &fake{id: uuid, power: core.Off}
+		b := &fakeBMC{id: uuid, power: core.Off}
 		m := buildMethod("a", b, now)
 		m.LastTest = core.TestResult{At: 1, Digest: "d", Failed: "device failure"}
 		set := fence.NewSet("n2", nil, now, m)
@@ -271,7 +271,7 @@ func TestMethodWithFailedFenceTestIsNotQueried(t *testing.T) {
 func TestDroppedCommandsAndFailedReadingsAreRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
-		b := &fake{id: uuid, power: core.On, dropsFirst: true, fails: 3}
+		b := &fakeBMC{id: uuid, power: core.On, dropsFirst: true, fails: 3}
 		set := fence.NewSet("n2", nil, now, buildMethod("a", b, now))
 		defer set.Close()
 		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
@@ -284,7 +284,7 @@ func TestDroppedCommandsAndFailedReadingsAreRetried(t *testing.T) {
 func TestNodeThatStaysOnTimesOutWithoutProof(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
-		b := &fake{id: uuid, power: core.On, offAfter: time.Hour}
+		b := &fakeBMC{id: uuid, power: core.On, offAfter: time.Hour}
 		set := fence.NewSet("n2", nil, now, buildMethod("a", b, now))
 		got := set.Fence(t.Context(), time.Hour, noSigns, nil)
 		if got.Proof != nil || got.Results[0].Err == nil || time.Since(start) > 10*time.Second+time.Second {
@@ -327,7 +327,7 @@ func TestRaceContinuesAfterPartialProof(t *testing.T) {
 				Fencer: storage{after: time.Second, guests: []model.VMID{100}, now: now},
 			}
 			set := fence.NewSet("n2", c.guests, now,
-				buildMethod("bmc", &fake{id: uuid, power: core.On, offAfter: 3 * time.Second}, now), ceph)
+				buildMethod("bmc", &fakeBMC{id: uuid, power: core.On, offAfter: 3 * time.Second}, now), ceph)
 			got := set.Fence(t.Context(), time.Hour, noSigns, nil)
 			if got.Proof == nil || got.Proof.Method != c.winner || len(got.Partial) != c.partial {
 				t.Errorf("%v: %+v", c.guests, got)
@@ -341,34 +341,34 @@ func TestFenceTests(t *testing.T) {
 	const s = time.Second
 	for _, c := range []struct {
 		name      string
-		bmc       fake
+		bmc       fakeBMC
 		switching bool
 		// aliveFor is how long heartbeats keep arriving every 200 ms; 0 for none.
 		aliveFor time.Duration
 		failed   error
 		early    bool
 	}{
-		{name: "a node that is on", bmc: fake{id: uuid, power: core.On}, aliveFor: time.Hour},
+		{name: "a node that is on", bmc: fakeBMC{id: uuid, power: core.On}, aliveFor: time.Hour},
 		{
-			name: "a BMC that reports a running node as off", bmc: fake{id: uuid, power: core.Off}, aliveFor: time.Hour,
+			name: "a BMC that reports a running node as off", bmc: fakeBMC{id: uuid, power: core.Off}, aliveFor: time.Hour,
 			failed: errBroken,
 		},
 		{
-			name: "BMC of another machine", bmc: fake{id: other, power: core.On}, aliveFor: time.Hour,
+			name: "BMC of another machine", bmc: fakeBMC{id: other, power: core.On}, aliveFor: time.Hour,
 			failed: core.ErrWrongMachine,
 		},
-		{name: "a hung BMC", bmc: fake{id: uuid, power: core.On, delay: time.Hour}, failed: fence.ErrTimeout},
-		{name: "switched", bmc: fake{id: uuid, power: core.On, offAfter: 2 * s}, switching: true, aliveFor: 2 * s},
+		{name: "a hung BMC", bmc: fakeBMC{id: uuid, power: core.On, delay: time.Hour}, failed: fence.ErrTimeout},
+		{name: "switched", bmc: fakeBMC{id: uuid, power: core.On, offAfter: 2 * s}, switching: true, aliveFor: 2 * s},
 		{
-			name: "powered off, but reported early", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true,
+			name: "powered off, but reported early", bmc: fakeBMC{id: uuid, power: core.On, offAfter: s}, switching: true,
 			aliveFor: 2 * s, early: true,
 		},
 		{
-			name: "reported off, but keeps running", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true,
+			name: "reported off, but keeps running", bmc: fakeBMC{id: uuid, power: core.On, offAfter: s}, switching: true,
 			aliveFor: time.Hour, failed: core.ErrAlive,
 		},
 		{
-			name: "does not power off", bmc: fake{id: uuid, power: core.On, offAfter: time.Hour}, switching: true,
+			name: "does not power off", bmc: fakeBMC{id: uuid, power: core.On, offAfter: time.Hour}, switching: true,
 			aliveFor: time.Hour, failed: fence.ErrTimeout,
 		},
 	} {
@@ -404,7 +404,7 @@ func TestFenceTests(t *testing.T) {
 func TestPowerOffTestStopsAfterFirstPowerOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
-		b, failing := &fake{id: uuid, power: core.On}, &fake{id: other, power: core.On}
+		b, failing := &fakeBMC{id: uuid, power: core.On}, &fakeBMC{id: other, power: core.On}
 		ceph := fence.Method{
 			Name: "ceph", Node: "n2", Kind: core.Storage, Timeout: time.Second, Fencer: storage{now: now},
 		}
@@ -434,7 +434,7 @@ func TestPowerOffTestStopsAfterFirstPowerOff(t *testing.T) {
 func TestPowerOffTestHonorsItsPrecheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now := clock(time.Now())
-		b := &fake{id: uuid, power: core.On}
+		b := &fakeBMC{id: uuid, power: core.On}
 		set := fence.NewSet("n2", nil, now, buildMethod("bmc", b, now))
 		defer set.Close()
 		got := set.Test(t.Context(), fence.TestOptions{

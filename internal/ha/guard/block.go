@@ -11,7 +11,8 @@ import (
 )
 
 // blocker blocks and unblocks the outgoing packets of a cgroup, so that writes still buffered in a frozen guest's
-// sockets do not reach its storage; see [network.EgressBlocker].
+// sockets do not reach its storage; see [network.EgressBlocker]. The guard (the node's self-fencing daemon) uses it on
+// a group, the cgroup of an HA-managed guest, when the lease expires.
 type blocker interface {
 	Block(cgroup string) error
 	Unblock(cgroup string) error
@@ -93,8 +94,8 @@ func (l *loop) removeIfEmpty(g lease.Group) bool {
 	return c.Remove() == nil
 }
 
-// release handles the connections of a group that is no longer protected. It removes an empty cgroup, whose leftover
-// sockets stay blocked, and unblocks any other.
+// release handles the connections of a group that is no longer registered with the guard. It removes an empty cgroup,
+// whose leftover sockets stay blocked, and unblocks any other.
 func (l *loop) release(g lease.Group) error {
 	if !g.BlockNetwork || l.removeIfEmpty(g) {
 		return nil

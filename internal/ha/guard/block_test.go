@@ -21,12 +21,13 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// blockedGroup is a guest whose QEMU is the client of a storage with late writes.
+// blockedGroup returns the group (cgroup) of a guest whose QEMU is itself the client of a storage with late writes
+// (writes that reach the storage after their guest was frozen or killed). epoch is the node's fencing counter.
 func blockedGroup(epoch uint64) lease.Group {
 	return lease.Group{Name: "100", Epoch: epoch, OnDeadline: lease.ResetMachine, BlockNetwork: true}
 }
 
-// startBlockingRig starts a guard that protects blockedGroup.
+// startBlockingRig starts the guard (the node's self-fencing daemon) and registers blockedGroup with it.
 func startBlockingRig(t *testing.T, changes ...func(*Config)) *rig {
 	t.Helper()
 	r := startRig(t, changes...)

@@ -15,9 +15,10 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Client talks to this node's guard. Each call opens its own connection, so a blocked call or a guard restart does not
-// affect other calls. It is safe for concurrent use. Every method returns when ctx is done, and returns
-// model.ErrUnavailable if the guard does not respond.
+// Client talks to this node's guard, the self-fencing daemon that freezes HA-managed guests when the lease expires.
+// Each call opens its own connection, so a blocked call or a guard restart does not affect other calls. It is safe for
+// concurrent use. Every method returns when ctx is done, and returns model.ErrUnavailable if the guard does not
+// respond.
 type Client struct{ socket, profile string }
 
 // New returns a client for the guard at socket, without connecting.
@@ -38,15 +39,16 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	return c, nil
 }
 
-// Renew allows the protected guests of epoch to run until deadline on CLOCK_BOOTTIME. It never shortens the lease. It
-// returns model.ErrConflict for an outdated epoch.
+// Renew allows the registered guests of epoch to run until deadline on CLOCK_BOOTTIME. The epoch is a counter that
+// rises each time the node is fenced. It never shortens the lease. It returns model.ErrConflict for an outdated epoch.
 func (c *Client) Renew(ctx context.Context, epoch uint64, deadline time.Duration) error {
 	_, err := c.call(ctx, request{Op: "renew", Epoch: epoch, DeadlineNS: int64(deadline), Profile: c.profile})
 	return err
 }
 
-// Protect registers a group with the guard and creates its cgroup if necessary. An empty Cgroup means the group's name
-// in GuestsDir. A process may be started in that cgroup only after Protect has returned nil. It is idempotent.
+// Protect registers a group (one guest's cgroup) with the guard and creates its cgroup if necessary. An empty Cgroup
+// means the group's name in GuestsDir. A process may be started in that cgroup only after Protect has returned nil. It
+// is idempotent.
 //
 // It returns model.ErrUnavailable without a valid lease, ErrConflict if the epoch is not the lease's, ErrBusy while the
 // group is being killed, and ErrInvalid for an invalid group.

@@ -26,13 +26,14 @@ const (
 // GuestsDir returns the directory that holds one cgroup per guest, named by the guest's ID.
 func GuestsDir(cgroupRoot string) string { return filepath.Join(cgroupRoot, "sauh", "guests") }
 
-// Config configures a guard.
+// Config configures the guard (the node's self-fencing daemon).
 type Config struct {
 	// Socket is the path of the unix socket; only root may use it.
 	Socket string
 	// Watchdog is the path of the device, AutoWatchdog or NoWatchdog.
 	Watchdog string
-	// CgroupRoot is where cgroup v2 is mounted. Only groups below GuestsDir(CgroupRoot) can be protected.
+	// CgroupRoot is where cgroup v2 is mounted. Only cgroups below GuestsDir(CgroupRoot) can be registered with the
+	// guard.
 	CgroupRoot string
 	// Params fixes the timings, for tests. With the zero value the guard follows the HA profile that the agent names.
 	Params lease.Params

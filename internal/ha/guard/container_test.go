@@ -19,7 +19,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// container is a protected group with a container's layout and storage path: ext4 on a loop device on a FUSE export.
+// container is a cgroup that is registered with the guard (the node's self-fencing daemon), and has a container's
+// layout and storage path: ext4 on a loop device on a FUSE export.
 type container struct {
 	t      *testing.T
 	group  sys.Cgroup

@@ -52,7 +52,7 @@ func describe(root, path string) candidate {
 	}
 	c := candidate{path: path}
 	if info, err := os.Stat(path); err != nil || info.Mode()&os.ModeDevice == 0 {
-		return c // such as the lab's watchdog, which is not in sysfs
+		return c // such as the simulated watchdog of Sauh's test cluster, which is not in sysfs
 	}
 	name := filepath.Base(path)
 	if name == "watchdog" && !exists(path+"0") {
@@ -98,8 +98,9 @@ func (c candidate) check(p lease.Params) error {
 	return nil
 }
 
-// needsFallback reports whether the machine has watchdogs, but none that fits every HA profile, so that softdog should
-// be loaded. The guard learns the cluster's profile only later, and a cluster cannot change it.
+// needsFallback reports whether the machine has watchdogs, but none that fits every HA profile (set of lease timings),
+// so that softdog should be loaded. The guard (the node's self-fencing daemon) learns the cluster's profile only later,
+// and a cluster cannot change it.
 func needsFallback(all []candidate) bool {
 	fast, _ := lease.GuardProfile(lease.ProfileFast) // cannot fail: the profile is built in
 	return len(all) > 0 && !slices.ContainsFunc(all, func(c candidate) bool {

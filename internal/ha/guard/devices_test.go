@@ -12,7 +12,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// machine is a directory with dev and sys, and the fake devices behind the files in dev.
+// machine is a directory with dev and sys, and the fake devices behind the files in dev. The guard (the node's
+// self-fencing daemon) chooses its watchdog among them.
 type machine struct {
 	t       *testing.T
 	root    string

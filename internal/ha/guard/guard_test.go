@@ -16,6 +16,9 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
+// These tests run the guard, the node's self-fencing daemon. Protect registers a group (a guest's cgroup) with it. Each
+// lease and group belongs to an epoch, a counter that rises each time the node is fenced.
+
 func TestGuestIsFrozenBeforeTheDeadlineAndThawedWhenTheSameEpochIsRenewed(t *testing.T) {
 	r := startRig(t)
 	r.renew(1)
@@ -54,6 +57,7 @@ func TestFenceReturnsWhenTheGuestsAreDeadAndTheirCgroupsGone(t *testing.T) {
 	startGuest(t, r.root, "100")
 }
 
+// A fence marker is a file on shared storage that tells a node to fence itself, like SBD's poison pill.
 func TestFrozenGuestIsKilledByFenceMarker(t *testing.T) {
 	r := startRig(t)
 	marker := filepath.Join(t.TempDir(), "marker")

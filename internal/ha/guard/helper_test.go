@@ -23,7 +23,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// roleEnv makes the re-executed test binary act as a guard, a holder or an agent.
+// roleEnv makes the re-executed test binary act as the guard (the node's self-fencing daemon), as the holder that keeps
+// its watchdog open, or as the node's agent.
 const roleEnv = "SAUH_GUARD_TEST_ROLE"
 
 // roleConfig configures such a process, as JSON in roleConfigEnv.
@@ -239,7 +240,7 @@ func testRoot(t *testing.T) string {
 	return dir
 }
 
-// rig is a guard in this process with a simulated watchdog.
+// rig runs a guard in this process, with a simulated watchdog and clock.
 type rig struct {
 	t        *testing.T
 	root     string
@@ -295,7 +296,7 @@ func startRig(t *testing.T, changes ...func(*Config)) *rig {
 	return r
 }
 
-// renew extends the lease by a whole lease from now.
+// renew extends the lease by a whole lease from now. epoch is the counter that rises each time the node is fenced.
 func (r *rig) renew(epoch uint64) {
 	r.t.Helper()
 	must(r.t, r.client.Renew(r.t.Context(), epoch, r.clock.now()+shortParams().Lease))
@@ -328,7 +329,7 @@ func stateOf(t *testing.T, c *Client, name string) lease.GroupState {
 	return ""
 }
 
-// startGuest starts a process that continuously writes to a file, in the cgroup of a protected group.
+// startGuest starts a process that continuously writes to a file, in the cgroup of a registered group.
 func startGuest(t *testing.T, root, name string) (file string, cmd *exec.Cmd) {
 	t.Helper()
 	dir, err := os.Open(filepath.Join(GuestsDir(root), name))
@@ -345,6 +346,8 @@ func startGuest(t *testing.T, root, name string) (file string, cmd *exec.Cmd) {
 	return file, cmd
 }
 
+// testGroup returns a guest's group. markers are the paths of its fence markers, the files that tell a node to fence
+// itself.
 func testGroup(name string, epoch uint64, markers ...string) lease.Group {
 	return lease.Group{Name: name, Epoch: epoch, OnDeadline: lease.FreezeGroup, FenceMarkers: markers}
 }

@@ -19,8 +19,9 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// groupXattr names the extended attribute that marks a protected group's cgroup. It holds the lease.Group as JSON. A
-// restarted guard uses it to find the groups of its predecessor.
+// groupXattr names the extended attribute that marks the cgroup of a protected group: a guest that is registered with
+// the guard (the node's self-fencing daemon). It holds the lease.Group as JSON. A restarted guard uses it to find the
+// groups of its predecessor.
 const groupXattr = "sauh.guard"
 
 // Run runs the guard until ctx is done and no group is protected. It then disarms the watchdog and returns nil. It
@@ -51,14 +52,14 @@ func Run(ctx context.Context, cfg Config) error {
 		markers: newMarkerReader(epochs, srv.done), profile: profile{name: name, params: params},
 		blocked: make(chan struct{}, 1), muter: newMuter(cfg),
 	}
-	go l.muter.run(srv.done) // not waited for, like the fence marker readers
+	go l.muter.run(srv.done) // not waited for, because it may block indefinitely
 	if l.blocker, err = cfg.openBlocker(cfg.CgroupRoot); err != nil {
 		l.cannotBlockReason = err.Error()
 		l.log.Warn("cannot block guests' connections; guests on Ceph or NFS reset this node when its lease expires",
 			"err", err)
 	} else {
 		defer func() { _ = l.blocker.Close() }()
-		go l.dropUnresolved(srv.done) // not waited for, like the fence marker readers
+		go l.dropUnresolved(srv.done) // not waited for, because it may block indefinitely
 	}
 	for i, g := range found {
 		found[i] = l.withSupportedOptions(g)
@@ -112,7 +113,7 @@ type loop struct {
 	state    lease.Guard
 	calls    <-chan call
 	epochs   <-chan uint64
-	markers  *markerReader
+	markers  *markerReader // reads fence markers: files on shared storage that tell the node to fence itself
 	watchdog watchdogManager
 	profile  profile
 
@@ -130,7 +131,8 @@ type loop struct {
 	fatal      error
 }
 
-// pendingFence is a Fence request that waits for its groups to die.
+// pendingFence is a Fence request that waits for its groups to die: those that were started before epoch. The epoch is
+// a counter that rises each time the node is fenced.
 type pendingFence struct {
 	epoch uint64
 	reply chan<- response

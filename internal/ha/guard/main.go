@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// priority is the guard's real-time priority: above all ordinary processes, but below the kernel's interrupt
-	// threads (50), on which the guard depends.
+	// priority is the real-time priority of the guard (the node's self-fencing daemon): above all ordinary processes,
+	// but below the kernel's interrupt threads (50), on which the guard depends.
 	priority = 20
 	// procs bounds the threads that run Go code at once.
 	procs = 2

@@ -9,12 +9,14 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
-// markerPollInterval is how often each fence marker is read while a group is frozen.
+// markerPollInterval is how often the guard (the node's self-fencing daemon) reads each fence marker while a guest is
+// frozen.
 const markerPollInterval = 250 * time.Millisecond
 
-// markerReader reads fence markers outside the loop. A fence marker is a file on shared storage, which a node writes
-// before it starts a fenced node's guest. A read can hang for as long as its storage does, so each path has at most one
-// read in progress, and nothing waits for it.
+// markerReader reads fence markers outside the loop. A fence marker is a file on shared storage, like SBD's poison
+// pill. Another node writes this node's new epoch (a counter that rises each time the node is fenced) into it before it
+// starts one of this node's guests. A read can hang for as long as its storage does, so each path has at most one read
+// in progress, and nothing waits for it.
 type markerReader struct {
 	epochs chan<- uint64 // received by the loop
 	done   <-chan struct{}

@@ -28,7 +28,7 @@ func suspend(t *testing.T, p *os.Process) {
 	must(t, unix.Waitid(unix.P_PID, p.Pid, new(unix.Siginfo), unix.WSTOPPED, nil))
 }
 
-// startProcess starts the guard as a separate process and waits until it responds.
+// startProcess starts the guard (the node's self-fencing daemon) as a separate process and waits until it responds.
 func startProcess(t *testing.T, rc roleConfig, files ...*os.File) (*Client, *os.Process) {
 	t.Helper()
 	cmd := spawn(t, "guard", rc, files...)
@@ -118,7 +118,7 @@ func TestKilledGuardLeavesWatchdogOpenAndSuccessorFreezesGuests(t *testing.T) {
 	must(t, c.Protect(t.Context(), testGroup("100", 7)))
 	file, _ := startGuest(t, rc.CgroupRoot, "100")
 	must(t, os.MkdirAll(filepath.Join(GuestsDir(rc.CgroupRoot), "200"), 0o755))
-	free, _ := startGuest(t, rc.CgroupRoot, "200") // never protected
+	free, _ := startGuest(t, rc.CgroupRoot, "200") // never registered with the guard
 	testutil.Eventually(t, "the holder listens", func() bool {
 		_, err := os.Stat(holderSocket(rc.Socket))
 		return err == nil

@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// profileXattr is the extended attribute on the guests' directory that tells a restarted guard the HA profile of
-	// its predecessor.
+	// profileXattr is the extended attribute on the guests' directory that tells a restarted guard (the node's
+	// self-fencing daemon) the HA profile of its predecessor.
 	profileXattr = "sauh.profile"
 	// profileRetry is how long a profile for which no watchdog was found is refused without another search.
 	profileRetry = 10 * time.Second
@@ -39,8 +39,8 @@ func startProfile(cfg Config) (string, lease.Params) {
 	return "", lease.GuardParams()
 }
 
-// followProfile switches to the timings of the agent's profile. It touches the watchdog only while no group is
-// protected, so the switch cannot endanger a guest.
+// followProfile switches to the timings of the agent's profile. It touches the watchdog only while no guest is
+// registered with the guard, so the switch cannot endanger a guest.
 func (l *loop) followProfile(name string) error {
 	if name == "" || name == l.profile.name || l.cfg.Params != (lease.Params{}) {
 		return nil
@@ -72,7 +72,7 @@ func (l *loop) followProfile(name string) error {
 	return nil
 }
 
-// switchTo arms the watchdog for a profile. No group may be protected.
+// switchTo arms the watchdog for a profile. No guest may be registered.
 func (l *loop) switchTo(name string, p lease.Params) error {
 	wanted := profile{name: name, params: p}
 	if l.cfg.Watchdog != NoWatchdog {

@@ -11,6 +11,8 @@ import (
 
 func followProfiles(c *Config) { c.Params = lease.Params{} }
 
+// A profile is a named set of timings. The guard (the node's self-fencing daemon) can switch to another one only while
+// no guest is registered with it by Protect.
 func TestGuardUsesLeaseProfileRequestedByAgent(t *testing.T) {
 	r := startRig(t, followProfiles)
 	deadline := r.clock.now() + 40*time.Second

@@ -8,15 +8,17 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The protocol: over a unix socket, each line is one JSON request and gets one
-// line with a JSON response, in order.
+// The protocol of the guard (the node's self-fencing daemon): over a unix socket, each line is one JSON request and
+// gets one line with a JSON response, in order. protect registers a group (one guest's cgroup) with the guard, and
+// unprotect releases it.
 
-// maxLine is the maximum size of a request in bytes. A group with a dozen fence markers needs about 1,000.
+// maxLine is the maximum size of a request in bytes. A group with a dozen fence markers (paths of SBD-like poison pill
+// files) needs about 1,000.
 const maxLine = 64 << 10
 
 type request struct {
 	Op string `json:"op"` // renew, protect, unprotect, fence, status
-	// Epoch is for renew and fence.
+	// Epoch is for renew and fence. It is a counter that rises each time the node is fenced.
 	Epoch uint64 `json:"epoch,omitempty"`
 	// DeadlineNS is for renew: nanoseconds on CLOCK_BOOTTIME.
 	DeadlineNS int64 `json:"deadline_ns,omitempty"`

@@ -24,7 +24,7 @@ import (
 
 func itoa(n int) string { return strconv.Itoa(n) }
 
-// send writes text to the guard's socket and returns the responses.
+// send writes text to the socket of the guard (the node's self-fencing daemon) and returns the responses.
 func send(t *testing.T, socket, text string) []response {
 	t.Helper()
 	conn, err := net.Dial("unix", socket)

@@ -26,7 +26,7 @@ type call struct {
 	reply chan response
 }
 
-// server reads requests from the socket and passes them to the loop.
+// server reads requests from the socket of the guard (the node's self-fencing daemon) and passes them to the loop.
 type server struct {
 	listener *net.UnixListener
 	calls    chan<- call
@@ -59,7 +59,7 @@ func listen(ctx context.Context, path string, calls chan<- call) (*server, error
 	if err := os.Chmod(path, 0o600); err != nil {
 		return nil, errors.Join(fmt.Errorf("listen on %s: %w", path, err), l.Close())
 	}
-	serving, cancel := context.WithCancel(context.Background()) // outlives ctx while guests are protected
+	serving, cancel := context.WithCancel(context.Background()) // outlives ctx while guests are registered
 	s := &server{listener: l, calls: calls, stop: cancel, done: serving.Done(), conns: map[net.Conn]bool{}}
 	s.wg.Go(s.accept)
 	return s, nil

@@ -9,7 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
-// slowLoop returns a loop whose clock advances by a second between two readings, and the last reading.
+// slowLoop returns the main loop of the guard (the node's self-fencing daemon), whose clock advances by a second
+// between two readings, and the last reading.
 func slowLoop(found ...lease.Group) (*loop, *time.Duration) {
 	now := new(time.Duration)
 	cfg := Config{now: func() time.Duration { *now += time.Second; return *now }}

@@ -16,8 +16,8 @@ import (
 )
 
 // watchdogManager owns the watchdog device and its holder, a second process that keeps the device open. Linux feeds a
-// watchdog when its last descriptor is closed, so without the holder, the guard's death could postpone the reset past
-// the deadline.
+// watchdog when its last descriptor is closed, so without the holder, the death of the guard (the node's self-fencing
+// daemon) could postpone the reset past the deadline.
 type watchdogManager struct {
 	cfg    Config
 	log    *slog.Logger

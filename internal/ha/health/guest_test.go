@@ -40,8 +40,8 @@ func (q fakeQEMU) Follow(ctx context.Context, report func(core.Incident)) {
 	}
 }
 
-// monitored is a guest under test.
-type monitored struct {
+// monitoredGuest is a guest under test.
+type monitoredGuest struct {
 	agent *qgatest.Agent
 	qemu  fakeQEMU
 	done  chan struct{}
@@ -52,22 +52,22 @@ type monitored struct {
 	errors   []core.Incident
 }
 
-func (p *monitored) conditions() []core.Condition {
+func (p *monitoredGuest) conditions() []core.Condition {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return append([]core.Condition(nil), p.reported...)
 }
 
-func (p *monitored) hold(why string) {
+func (p *monitoredGuest) hold(why string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.held = why
 }
 
-func watch(t *testing.T, f func(t *testing.T, p *monitored)) {
+func watch(t *testing.T, f func(t *testing.T, p *monitoredGuest)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		p := &monitored{agent: qgatest.Start(), qemu: make(fakeQEMU), done: make(chan struct{})}
+		p := &monitoredGuest{agent: qgatest.Start(), qemu: make(fakeQEMU), done: make(chan struct{})}
 		defer p.agent.Close()
 		g := &Guest{
 			Params: core.DefaultParams(), QEMU: p.qemu, Agent: p.agent.Client(),
@@ -92,7 +92,7 @@ func watch(t *testing.T, f func(t *testing.T, p *monitored)) {
 	})
 }
 
-func (p *monitored) want(t *testing.T, want ...core.Condition) {
+func (p *monitoredGuest) want(t *testing.T, want ...core.Condition) {
 	t.Helper()
 	synctest.Wait()
 	if diff := cmp.Diff(want, p.conditions()); diff != "" {
@@ -100,7 +100,7 @@ func (p *monitored) want(t *testing.T, want ...core.Condition) {
 	}
 }
 
-func waitUnresponsive(t *testing.T, p *monitored) core.Condition {
+func waitUnresponsive(t *testing.T, p *monitoredGuest) core.Condition {
 	t.Helper()
 	all := p.conditions()
 	last := all[len(all)-1]
@@ -111,7 +111,7 @@ func waitUnresponsive(t *testing.T, p *monitored) core.Condition {
 }
 
 func TestUnresponsiveGuestIsUnhealthyUntilItResponds(t *testing.T) {
-	watch(t, func(t *testing.T, p *monitored) {
+	watch(t, func(t *testing.T, p *monitoredGuest) {
 		time.Sleep(3 * time.Second)
 		p.want(t, core.Condition{AgentReady: true})
 		time.Sleep(time.Hour)
@@ -126,7 +126,7 @@ func TestUnresponsiveGuestIsUnhealthyUntilItResponds(t *testing.T) {
 }
 
 func TestFrozenGuestIsNotUnresponsive(t *testing.T) {
-	watch(t, func(t *testing.T, p *monitored) {
+	watch(t, func(t *testing.T, p *monitoredGuest) {
 		time.Sleep(time.Minute)
 		p.agent.SetUnresponsive(true)
 		time.Sleep(20 * time.Second)
@@ -141,7 +141,7 @@ func TestFrozenGuestIsNotUnresponsive(t *testing.T) {
 }
 
 func TestGuestResetRestartsMonitoring(t *testing.T) {
-	watch(t, func(t *testing.T, p *monitored) {
+	watch(t, func(t *testing.T, p *monitoredGuest) {
 		time.Sleep(time.Minute)
 		p.qemu <- core.Incident{Kind: core.Panicked}
 		p.agent.SetUnresponsive(true)
@@ -156,7 +156,7 @@ func TestGuestResetRestartsMonitoring(t *testing.T) {
 }
 
 func TestBusyGuestAgentIsNotUnresponsive(t *testing.T) {
-	watch(t, func(t *testing.T, p *monitored) {
+	watch(t, func(t *testing.T, p *monitoredGuest) {
 		time.Sleep(time.Minute)
 		// an error response shows that the agent is alive
 		p.agent.Handle("guest-ping", func(json.RawMessage) (any, error) { return nil, context.Canceled })
@@ -166,7 +166,7 @@ func TestBusyGuestAgentIsNotUnresponsive(t *testing.T) {
 }
 
 func TestIOErrorsArePassedOn(t *testing.T) {
-	watch(t, func(t *testing.T, p *monitored) {
+	watch(t, func(t *testing.T, p *monitoredGuest) {
 		i := core.Incident{Kind: core.IOError, Disk: "virtio0", Volume: "nas:100/a", Reason: "Input/output error"}
 		p.qemu <- i
 		synctest.Wait()
@@ -178,7 +178,7 @@ func TestIOErrorsArePassedOn(t *testing.T) {
 }
 
 func TestMonitoringStopsWhenGuestExits(t *testing.T) {
-	watch(t, func(t *testing.T, p *monitored) {
+	watch(t, func(t *testing.T, p *monitoredGuest) {
 		close(p.qemu)
 		select {
 		case <-p.done:

@@ -46,7 +46,7 @@ type Source interface {
 	Running(ctx context.Context) []Guest
 	// Members returns all members, with or without this node.
 	Members() []Member
-	// Epoch returns the epoch of this node's lease.
+	// Epoch returns this node's epoch (a counter that rises each time the node is fenced).
 	Epoch() uint64
 	// Keys returns the accepted secrets, at most two. The first one signs, so all nodes must accept a new key before it
 	// is put first.

@@ -20,8 +20,8 @@ import (
 	"sauh.dev/sauh/internal/ct/volumeserver"
 )
 
-// rig is a node with the containers 200 and 201. It records what the service does.
-type rig struct {
+// testNode is a node with the containers 200 and 201. It records what the service does.
+type testNode struct {
 	running map[model.VMID]*guest.Process
 
 	mu                          sync.Mutex
@@ -31,9 +31,9 @@ type rig struct {
 	posts                       []notify.Notification
 }
 
-func newRig(t *testing.T) *rig {
+func newTestNode(t *testing.T) *testNode {
 	t.Helper()
-	r := &rig{
+	r := &testNode{
 		running: map[model.VMID]*guest.Process{200: guest.NewProcess(nil, false), 201: guest.NewProcess(nil, false)},
 	}
 	read := func(flag *bool) (is bool) {
@@ -64,28 +64,28 @@ func newRig(t *testing.T) *rig {
 	return r
 }
 
-func (r *rig) with(f func()) {
+func (r *testNode) with(f func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	f()
 }
 
-func (r *rig) call(name string) { r.with(func() { r.calls = append(r.calls, name) }) }
+func (r *testNode) call(name string) { r.with(func() { r.calls = append(r.calls, name) }) }
 
-func (r *rig) Faults() (all []lxc.Fault) {
+func (r *testNode) Faults() (all []lxc.Fault) {
 	r.with(func() { all = r.faults })
 	return all
 }
 
-func (r *rig) Reexport(context.Context) error {
+func (r *testNode) Reexport(context.Context) error {
 	r.call("reexport")
 	return nil
 }
 
-func (r *rig) DaemonPID() int { return 1 }
+func (r *testNode) DaemonPID() int { return 1 }
 
 // run gives container 200 a fault, or none, for some time.
-func (r *rig) run(d time.Duration, held *volumeserver.Failure, readOnly bool) {
+func (r *testNode) run(d time.Duration, held *volumeserver.Failure, readOnly bool) {
 	r.with(func() {
 		if r.faults = nil; held != nil || readOnly {
 			m := lxc.Mount{Key: "rootfs", Volume: "nas:200/a.raw"}
@@ -118,7 +118,7 @@ func TestContainerDiskFaultHandling(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				r := newRig(t)
+				r := newTestNode(t)
 				r.with(func() { r.managed, r.lostLocks = c.managed, c.lostLocks })
 				r.run(3*time.Second, c.held, c.readOnly)
 				if got := r.running[200].DiskStatus(); got != c.status || !slices.Equal(r.calls, c.calls) {
@@ -134,7 +134,7 @@ func TestContainerDiskFaultHandling(t *testing.T) {
 
 func TestADamagedFileSystemRestartsItsContainerEveryTenMinutes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t)
+		r := newTestNode(t)
 		r.with(func() { r.managed = true })
 		if r.run(25*time.Minute, nil, true); len(r.calls) != 3 {
 			t.Errorf("got %q, want three restarts", r.calls)
@@ -144,7 +144,7 @@ func TestADamagedFileSystemRestartsItsContainerEveryTenMinutes(t *testing.T) {
 
 func TestBriefFaultIsReportedOnceAfterStoreRecovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		r := newRig(t)
+		r := newTestNode(t)
 		full := &volumeserver.Failure{NoSpace: true, Reason: "No space left on device"}
 		want := func(n int, text string) {
 			t.Helper()

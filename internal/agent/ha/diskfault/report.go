@@ -44,7 +44,8 @@ func codeOf(f guest.DiskFault) doctor.Code {
 // reporter tracks the notifications for one kind of fault.
 type reporter struct {
 	code doctor.Code
-	// seen is when each guest last had the fault. unsent are the faults that have not been reported.
+	// seen is when each guest last had the fault. unsent are the faults that have not been reported, and next is the
+	// earliest time of the next notification.
 	seen   map[model.VMID]time.Time
 	unsent []doctor.Defect
 	next   time.Time

@@ -141,6 +141,7 @@ func (f *Service) giveBack(
 		if err != nil {
 			return err
 		}
+		// protected is the key of the protection record, which says which node may run an HA-managed guest.
 		to, record, protected := o.Kind().ConfigKey(failedNode, id), model.FailoverKey(id, failedNode),
 			model.ProtectedPrefix+
 				id.String()

@@ -281,8 +281,9 @@ func (f *Service) fenceOwner(
 	}, err
 }
 
-// ConfirmPowerOff returns an error unless a fence device or the operator confirms that the guest's node is off. Nothing
-// else proves that a guest has stopped if the guard does not protect it.
+// ConfirmPowerOff returns an error unless a fence device or the operator confirms that the guest's node is off. Lease
+// expiry proves that a guest has stopped only if the guest is registered with the guard (the node's self-fencing
+// daemon).
 func (f *Service) ConfirmPowerOff(
 	ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any),
 ) error {

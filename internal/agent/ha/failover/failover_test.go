@@ -38,12 +38,14 @@ func failoverRecord(n *agenttest.Node, failedNode string) (f model.Failover) {
 
 func TestGuestFailsOverToItsReplicas(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
+	// The protection record says that the guest is registered with n2's guard (its self-fencing daemon).
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
 	testutil.Must(t, n.Failover(api.FailoverRequest{}))
 	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "ide2: none,media=cdrom\nmemory: 256\nvirtio0: "+
 		agenttest.DiskOf300+",size=1G\n" || n.Get(model.GuestConfigKey("n2", 300)) != "" {
 		t.Errorf("the configuration is %q", got)
 	}
+	// Fencing n2 has raised its epoch, the fencing counter in its liveness record.
 	if got := n.Get(model.LivePrefix + "n2"); !strings.Contains(got, `"epoch":4`) || !strings.Contains(got, "fenced") {
 		t.Errorf("the lost node was not fenced: %s", got)
 	}
@@ -131,10 +133,10 @@ func TestNoFailoverWhileGuestMayStillRun(t *testing.T) {
 	}
 }
 
-// hanging is a storage that never responds.
-type hanging struct{ snapsync.Storage }
+// hangingStorage is a storage that never responds.
+type hangingStorage struct{ snapsync.Storage }
 
-func (hanging) Lineage(ctx context.Context, _ string) (storage.Lineage, error) {
+func (hangingStorage) Lineage(ctx context.Context, _ string) (storage.Lineage, error) {
 	<-ctx.Done()
 	return storage.Lineage{}, ctx.Err()
 }
@@ -143,7 +145,7 @@ func TestAFailoverFailsIfTheStorageOfTheReplicasHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _, _ := agenttest.NewFailoverNode(t)
 		n.Member.Failovers.Receiver.Storages = func() (map[string]snapsync.Storage, error) {
-			return map[string]snapsync.Storage{"tank": hanging{}}, nil
+			return map[string]snapsync.Storage{"tank": hangingStorage{}}, nil
 		}
 		if err := n.Failover(api.FailoverRequest{
 			AcceptLoss: true, NodeIsOff: true,
@@ -179,7 +181,7 @@ func TestAcceptedLossDropsUnreplicatedDisks(t *testing.T) {
 	}
 }
 
-// Its file systems would be those of the replica, and older than its saved memory.
+// The replica's file systems are older than the saved memory, so the guest cannot resume from it.
 func TestHibernatedGuestBootsAfterFailover(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
@@ -345,7 +347,7 @@ func TestReturnedNodeSetsDisksAsideAndReceivesReplicas(t *testing.T) {
 		t.Errorf("%v; a task was started that can only fail", err)
 	}
 	n.Member.Failovers.Receiver.Storages = existing
-	n.Put(model.GuestConfigKey("n2", 300), "memory: 256\n") // whose disk has moved
+	n.Put(model.GuestConfigKey("n2", 300), "memory: 256\n") // a configuration that no longer refers to the old disk
 	testutil.WantError(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "tank"),
 		model.ErrBusy, "storage 'tank' holds tank:vm-300-disk-0, which node n1 has not set aside since the failover "+
 			"of guest 300; power that node on, or remove it with `sauh cluster remove n1`")
@@ -361,7 +363,7 @@ func TestReturnedNodeSetsDisksAsideAndReceivesReplicas(t *testing.T) {
 		t.Error("the failover record was deleted while the set-aside disks still exist")
 	}
 	for i, vanish := range []func(){
-		func() { delete(k.Volumes, f.Kept[0].Volume) }, // by the user
+		func() { delete(k.Volumes, f.Kept[0].Volume) }, // the user deletes the disk
 		func() { testutil.Must(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "tank")) },
 	} {
 		n.Put(model.FailoverKey(300, "n1"), string(state.MustJSON(f)))

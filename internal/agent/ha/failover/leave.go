@@ -107,7 +107,8 @@ func leaveBehind(
 }
 
 // MoveConfig reassigns a fenced node's guest and drops its node-local volumes. It returns store.ErrConflict if anything
-// that the decision was based on has changed.
+// that the decision was based on has changed. The same transaction points the guest's protection record (the store's
+// record of which node may run an HA-managed guest) at the new owner.
 func MoveConfig(
 	ctx context.Context, st store.Store, a ha.Recover, unreplicated []string, logf func(string, ...any),
 ) (int64, error) {

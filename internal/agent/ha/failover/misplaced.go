@@ -133,6 +133,7 @@ func (f *Service) Release(ctx context.Context, to string, r ReleaseRequest) (int
 	if err != nil {
 		return 0, state.WriteError(what, err)
 	}
+	// protected is the key of the protection record, which says which node may run an HA-managed guest.
 	file, protected := o.Kind().ConfigKey(to, r.VMID), model.ProtectedPrefix+r.VMID.String()
 	txn := store.Txn{
 		If: []store.Cond{

@@ -23,7 +23,8 @@ const maxPowerResultAge = 5 * time.Second
 // powerResult is the result of one query of a node's fence devices.
 type powerResult struct {
 	fence.Outcome
-	// liveRevision is the revision of the node's liveness record before the query. A new boot or epoch changes it.
+	// liveRevision is the revision of the node's liveness record (the store key that a node rewrites to renew its
+	// lease) before the query. It changes when the node boots or is fenced.
 	liveRevision int64
 	began, ended time.Duration
 }

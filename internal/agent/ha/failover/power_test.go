@@ -65,7 +65,7 @@ func TestTheGuestsOfANodeShareOneQueryOfItsBMC(t *testing.T) {
 func TestPowerOffReadingIsNotReusedIfTheNodeMayHaveReturned(t *testing.T) {
 	for name, change := range map[string]func(*agenttest.Node){
 		"the reading is stale": func(n *agenttest.Node) { n.Member.Failovers.ReuseAnswersFor(time.Nanosecond) },
-		"a new epoch": func(n *agenttest.Node) { // which this node has not noticed
+		"a new epoch": func(n *agenttest.Node) { // the node was fenced, and this node has not noticed yet
 			n.Member.Fencing.Liveness = neverSeen{}
 			n.Put(model.LivePrefix+"n2", `{"boot_id":"c","epoch":4}`)
 		},

@@ -55,7 +55,7 @@ type Fencer struct {
 	// sets has a separate set per method and purpose, so that a hanging query does not block a power-off.
 	sets   map[SetKey]cachedSet    // guarded by mu, as all below
 	logged map[string]loggedResult // by node and method: the last logged result
-	// by node: one more than the last epoch in which it was removed from the blocklist
+	// by node: one more than the node's epoch at its last removal from the blocklist
 	unblocked map[string]uint64
 	busy      map[string]bool // nodes that are being added to or removed from the blocklist; never both at once
 }
@@ -83,7 +83,8 @@ type Liveness interface {
 	Renewed(node string) (at time.Duration, ok bool)
 }
 
-// leaseLiveness also reports whether this node has a valid lease.
+// leaseLiveness also reports whether this node has a valid lease. Valid also returns the node's epoch (a counter that
+// rises each time the node is fenced).
 type leaseLiveness interface {
 	Liveness
 	Valid() (epoch uint64, ok bool)
@@ -333,7 +334,8 @@ func (f *Fencer) trigger(ctx context.Context, a ha.TriggerFence) (ha.Event, erro
 }
 
 // signalsForTrigger returns the node's liveness signals during a TriggerFence action. Any change of its liveness record
-// since the manager's decision counts as a signal, whether the node has renewed its lease or was fenced by other means.
+// (the store key that a node rewrites to renew its lease) since the manager's decision counts as a signal, whether the
+// node has renewed its lease or was fenced by other means.
 func (f *Fencer) signalsForTrigger(a ha.TriggerFence) []corefence.Sign {
 	out := f.LivenessSignals(a.Node)
 	live, err := storecache.Get[model.Live](f.Cache.Snapshot(), model.LivePrefix+a.Node)

@@ -56,18 +56,18 @@ func TestResultReportsHowLongNodeWasOff(t *testing.T) {
 		t.Error("another node has n2's fence method")
 	}
 	a := ha.QueryPower{Node: "n2", Method: n2BMC}
-	if got := answer(n, a).(ha.FenceResult); got.Off {
+	if got := executeAction(n, a).(ha.FenceResult); got.Off {
 		t.Errorf("powered-on node: %+v", got)
 	}
 	m.Off.Store(true)
-	got := answer(n, a).(ha.FenceResult)
+	got := executeAction(n, a).(ha.FenceResult)
 	if !got.Off || got.Action != a || got.Lasted < 100*time.Millisecond {
 		t.Fatalf("powered-off node: %+v", got)
 	}
 }
 
-// answer executes a fence action as the manager would.
-func answer(n *agenttest.Node, a ha.Action) ha.Event {
+// executeAction executes a fence action as the manager would.
+func executeAction(n *agenttest.Node, a ha.Action) ha.Event {
 	n.T.Helper()
 	ev, err := n.Member.Fencing.Execute(n.T.Context(), a)
 	testutil.Must(n.T, err)
@@ -85,23 +85,23 @@ func triggerAction(n *agenttest.Node, method string) ha.TriggerFence {
 	}
 }
 
-// armedNode returns an agenttest.NewFencingNode that is the manager and has a lease.
-func armedNode(t *testing.T) (*agenttest.Node, *agenttest.Machine, *bmc.Redfish) {
+// managerNode returns an agenttest.NewFencingNode that is the manager and has a lease.
+func managerNode(t *testing.T) (*agenttest.Node, *agenttest.Machine, *bmc.Redfish) {
 	n, m, b := agenttest.NewFencingNode(t)
-	n.Member.Fencing.Liveness = leased{n.Member.Liveness, true}
+	n.Member.Fencing.Liveness = fakeLease{n.Member.Liveness, true}
 	return n, m, b
 }
 
-// leased is a Liveness whose lease the test controls.
-type leased struct {
+// fakeLease is a Liveness whose lease the test controls.
+type fakeLease struct {
 	fencing.Liveness
 	valid bool
 }
 
-func (l leased) Valid() (uint64, bool) { return 1, l.valid }
+func (l fakeLease) Valid() (uint64, bool) { return 1, l.valid }
 
 func TestNodeIsPoweredOffOnlyByItsOwnBMC(t *testing.T) {
-	n, m, b := armedNode(t)
+	n, m, b := managerNode(t)
 	other := &agenttest.Machine{SystemUUID: "99999999-2222-4333-8444-555555555555"}
 	b.Other = other
 	b.SetFault(bmc.Wrong)
@@ -114,7 +114,7 @@ func TestNodeIsPoweredOffOnlyByItsOwnBMC(t *testing.T) {
 		t.Error("a node was powered off")
 	}
 	b.SetFault(bmc.Healthy)
-	if ev := answer(n, trigger); ev != (ha.ActionDone{Action: trigger}) || m.PowerOffs.Load() == 0 {
+	if ev := executeAction(n, trigger); ev != (ha.ActionDone{Action: trigger}) || m.PowerOffs.Load() == 0 {
 		t.Errorf("powered off %d times: %+v", m.PowerOffs.Load(), ev)
 	}
 }
@@ -126,11 +126,12 @@ func TestOutdatedTriggerIsNotSent(t *testing.T) {
 		change func(*agenttest.Node)
 	}{
 		{"the node renewed", func(n *agenttest.Node) {
+			// A liveness record holds a node's lease. Its epoch rises each time the node is fenced.
 			n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":2}`)
 		}},
 		{"the node was removed", func(n *agenttest.Node) { n.Delete(model.LivePrefix + "n2") }},
 		{"another manager", func(n *agenttest.Node) { n.Put(model.ManagerKey, `{"node":"n3","term":2}`) }},
-		{"no lease", func(n *agenttest.Node) { n.Member.Fencing.Liveness = leased{n.Member.Liveness, false} }},
+		{"no lease", func(n *agenttest.Node) { n.Member.Fencing.Liveness = fakeLease{n.Member.Liveness, false} }},
 		{"a heartbeat", func(n *agenttest.Node) {
 			n.Member.Fencing.Heartbeat = func(string) (corefence.Sign, bool) {
 				return corefence.Sign{Kind: corefence.Heartbeat, At: sys.BootTime()}, true
@@ -138,7 +139,7 @@ func TestOutdatedTriggerIsNotSent(t *testing.T) {
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			n, m, _ := armedNode(t)
+			n, m, _ := managerNode(t)
 			trigger := triggerAction(n, n2BMC)
 			c.change(n)
 			if _, err := n.Member.Fencing.Execute(t.Context(), trigger); hacontrol.FailKind(err) != ha.FailConflict ||
@@ -361,7 +362,7 @@ func TestInvalidFenceConfigFallsBackToLeaseExpiry(t *testing.T) {
 }
 
 func TestBlockAndUnblockAreExclusive(t *testing.T) {
-	n, _, _ := armedNode(t)
+	n, _, _ := managerNode(t)
 	f := n.Member.Fencing
 	done, ok := f.Occupy("n2")
 	if _, again := f.Occupy("n2"); !ok || again {
@@ -424,7 +425,7 @@ func TestFencedRBDImageNamesIncludeTheirPool(t *testing.T) {
 
 // Guests that are recovered on such a node cannot start until it leaves the blocklist.
 func TestReturnedNodeIsUnblockedPromptly(t *testing.T) {
-	n, _, _ := armedNode(t)
+	n, _, _ := managerNode(t)
 	f := n.Member.Fencing
 	programs := t.TempDir()
 	// an empty blocklist
@@ -453,7 +454,7 @@ func TestReturnedNodeIsUnblockedPromptly(t *testing.T) {
 }
 
 func TestUnblockRequiresOnlineNodeAndManager(t *testing.T) {
-	n, _, _ := armedNode(t)
+	n, _, _ := managerNode(t)
 	triggerAction(n, n2BMC) // makes n1 the manager
 	f := n.Member.Fencing
 	testutil.Must(t, f.CheckReturned(t.Context(), "n2", 3))

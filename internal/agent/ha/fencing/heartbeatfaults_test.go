@@ -18,7 +18,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// startHeartbeats runs them on 127.0.3.1 and cluster, with a port that the test holds on 127.0.0.1.
+// startHeartbeats starts a node's heartbeats on 127.0.3.1 and on the address cluster, with a port that the test
+// reserves on 127.0.0.1.
 func startHeartbeats(t *testing.T, cluster string) (*agenttest.Node, netip.AddrPort) {
 	n := agenttest.NewNode(t)
 	reserved := testutil.Value(net.ListenPacket("udp", "127.0.0.1:0"))(t)
@@ -41,9 +42,9 @@ func hasMetric(n *agenttest.Node, pattern string) bool {
 }
 
 func TestDoctorAndTheMetricsShowANetworkWithoutHeartbeats(t *testing.T) {
-	n, own := startHeartbeats(t, "192.0.2.1") // no interface has it
+	n, own := startHeartbeats(t, "192.0.2.1") // no interface has this address
 	ended, cancel := context.WithCancel(t.Context())
-	cancel() // skips the probes of the machine
+	cancel() // makes doctor skip its checks of the host
 	got := n.Member.Backend.Doctor.Examine(ended).Issues
 	if len(got) != 1 || got[0].Code != doctor.HeartbeatLinkDown || !strings.HasPrefix(got[0].Text, "cluster network") {
 		t.Errorf("doctor reports %q", got)

@@ -267,7 +267,7 @@ func (b *Heartbeats) Members() []heartbeat.Member {
 	return out
 }
 
-// Epoch implements heartbeat.Source.
+// Epoch implements heartbeat.Source. It returns this node's epoch (a counter that rises each time the node is fenced).
 func (b *Heartbeats) Epoch() uint64 {
 	epoch, _ := b.Lease.Valid()
 	return epoch

@@ -33,6 +33,7 @@ func TestHeartbeatsUseAllMembersAndClusterSecret(t *testing.T) {
 	if other := n.Member.Heartbeats.Keys(); string(other[0].Secret) == string(keys[0].Secret) {
 		t.Error("two clusters have one secret")
 	}
+	// The epoch is a counter that rises each time the node is fenced.
 	n.SetEpoch(7)
 	n.Member.Heartbeats.Lease = n.Lease
 	if got := n.Member.Heartbeats.Epoch(); got != 7 {

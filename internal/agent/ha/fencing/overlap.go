@@ -7,7 +7,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// blocklisting is the liveness record of a blocklisted node, and when this agent first saw it.
+// blocklisting is the liveness record (the store key that a node rewrites to renew its lease) of a blocklisted node,
+// and when this agent first saw it.
 type blocklisting struct {
 	live model.Live
 	seen time.Duration
@@ -27,6 +28,7 @@ func (b *Heartbeats) mayOverlap(snap storecache.Snapshot, now time.Duration) fun
 			continue
 		}
 		current[node] = blocklisting{r.Value, now}
+		// The epoch rises each time the node is fenced, so an equal one means the same fencing.
 		if known, ok := b.blocklisted[node]; ok && known.live.Epoch == r.Value.Epoch {
 			current[node] = blocklisting{r.Value, known.seen}
 		}

@@ -14,7 +14,7 @@ import (
 
 // The node restarts the guests whose Ceph connections were blocklisted when it sees the record.
 func TestUnblockIsRecordedBeforeBlocklistEntryIsRemoved(t *testing.T) {
-	n, _, _ := armedNode(t)
+	n, _, _ := managerNode(t)
 	dir := t.TempDir()
 	removed := filepath.Join(dir, "removed")
 	ceph := `#!/bin/sh
@@ -25,6 +25,7 @@ case "$*" in
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	n.Put(state.FenceCfgKey, "ceph: blocklist\n\tstorages fast\n\tconf "+filepath.Join(dir, "ceph.conf")+"\n")
 	n.Put(model.ManagerKey, `{"node":"n1","term":1}`)
+	// A liveness record holds a node's lease. Its epoch rises each time the node is fenced.
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":4,"seq":2}`)
 	key := model.HAServedPrefix + "n2"
 	serve := func() (record, commands string) {

@@ -29,8 +29,8 @@ func withContainer(t *testing.T, settings string) *agenttest.Node {
 func TestContainerHAResourceUsesCTPrefix(t *testing.T) {
 	n := withContainer(t, "lxc.init.cwd: /srv\n")
 	b, ctx := n.Member.Backend, t.Context()
-	invalid(t, b.HA.HAAdd(ctx, api.HAResource{SID: "vm:200"}), "sid", 0, "is a container; use ct:200")
-	invalid(t, b.HA.HAAdd(ctx, api.HAResource{SID: "ct:100"}), "sid", 0, "is a VM; use vm:100")
+	wantInvalid(t, b.HA.HAAdd(ctx, api.HAResource{SID: "vm:200"}), "sid", 0, "is a container; use ct:200")
+	wantInvalid(t, b.HA.HAAdd(ctx, api.HAResource{SID: "ct:100"}), "sid", 0, "is a VM; use vm:100")
 	testutil.Must(t, b.HA.HAAdd(ctx, api.HAResource{SID: "200"}))
 	n.Sync()
 	err := b.HA.HASet(ctx, "vm:200", set("comment", "x"))
@@ -43,7 +43,7 @@ func TestContainerHAResourceUsesCTPrefix(t *testing.T) {
 	rule := api.Section{
 		Type: "node-affinity", ID: "near", Values: map[string]string{"resources": "vm:200", "nodes": "n1"},
 	}
-	invalid(t, b.Rules.AddRule(ctx, rule), "resources", 0, "use ct:200")
+	wantInvalid(t, b.Rules.AddRule(ctx, rule), "resources", 0, "use ct:200")
 	rule.Values["resources"] = "100,200"
 	testutil.Must(t, b.Rules.AddRule(ctx, rule))
 	if got := n.Get(state.HARulesKey); !strings.Contains(got, "resources vm:100,ct:200\n") {
@@ -67,16 +67,16 @@ func TestSettingsThatDoNotFitAContainerAreRefused(t *testing.T) {
 	n := withContainer(t, "")
 	h, ctx := n.Member.Backend.HA, t.Context()
 	testutil.Must(t, h.HAAdd(ctx, api.HAResource{SID: "ct:200"}))
-	invalid(t, h.HASet(ctx, "ct:200", set("reset-on", "silent")), "reset-on", 0, "omit reset-on")
-	invalid(t, h.HASet(ctx, "vm:100", set("after", "vm:200")), "after", 0, "use ct:200")
-	invalid(t, h.HASet(ctx, "vm:100", set("after", "200:agent")), "after", 0, "use ct:200:30")
+	wantInvalid(t, h.HASet(ctx, "ct:200", set("reset-on", "silent")), "reset-on", 0, "omit reset-on")
+	wantInvalid(t, h.HASet(ctx, "vm:100", set("after", "vm:200")), "after", 0, "use ct:200")
+	wantInvalid(t, h.HASet(ctx, "vm:100", set("after", "200:agent")), "after", 0, "use ct:200:30")
 	testutil.Must(t, h.HASet(ctx, "vm:100", set("after", "ct:200:30")))
-	invalid(t, h.HASet(ctx, "ct:200", set("after", "100")), "after", 0, "vm:100 after ct:200 after vm:100")
+	wantInvalid(t, h.HASet(ctx, "ct:200", set("after", "100")), "after", 0, "vm:100 after ct:200 after vm:100")
 }
 
 func TestTemplateCannotBeAddedToHA(t *testing.T) {
 	n := withContainer(t, "template: 1\n")
-	invalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "ct:200"}), "sid", 0, "is a template")
+	wantInvalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "ct:200"}), "sid", 0, "is a template")
 }
 
 func TestAContainerThatBypassesItsStorageDaemonIsTiedToItsNode(t *testing.T) {
@@ -88,7 +88,7 @@ func TestAContainerThatBypassesItsStorageDaemonIsTiedToItsNode(t *testing.T) {
 		"\n[pve:pending]\ndev0: /dev/sdb\nmemory: 64\n": "dev0",
 	} {
 		n := withContainer(t, settings)
-		invalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "ct:200"}), "sid", 0, want)
+		wantInvalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "ct:200"}), "sid", 0, want)
 		n.Put(state.HAResourcesKey, "ct: 200\n")
 		guests := hacontrol.Guests(n.Member.Cache.Snapshot(), n.ClusterRecords(), "n1")
 		if g := guests[len(guests)-1]; g.VMID != 200 || !strings.Contains(g.Local, want) || g.Replicas != nil {
@@ -100,7 +100,7 @@ func TestAContainerThatBypassesItsStorageDaemonIsTiedToItsNode(t *testing.T) {
 func TestHAAddDoesNotSuggestReplicatingAHostDisk(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	n.Put(model.GuestConfigKey("n1", 300), "scsi1: /dev/sdb\n")
-	invalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:300"}), "sid", 0, "remove the setting")
+	wantInvalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:300"}), "sid", 0, "remove the setting")
 }
 
 func TestStaleCTResourceDoesNotApplyToVMWithSameID(t *testing.T) {

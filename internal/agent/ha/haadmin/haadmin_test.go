@@ -26,8 +26,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// invalid checks that err is an InvalidError for param and line (0 for none) whose message contains the words.
-func invalid(t *testing.T, err error, param string, line int, words ...string) {
+// wantInvalid checks that err is an InvalidError for param and line (0 for none) whose message contains the words.
+func wantInvalid(t *testing.T, err error, param string, line int, words ...string) {
 	t.Helper()
 	var inv *model.InvalidError
 	if !errors.As(err, &inv) || inv.Param != param || inv.Line != line {
@@ -62,14 +62,14 @@ func TestResourceEditIsValidatedAndPreservesRestOfFile(t *testing.T) {
 		t.Error(diff)
 	}
 	n.Sync()
-	invalid(t, h.HASet(t.Context(), "vm:100", set("max_restart", "often")), "max_restart", 0, `"often"`)
-	invalid(t, h.HASet(t.Context(), "vm:100", set("state", "running")), "state", 0, "started")
-	invalid(t, h.HASet(t.Context(), "vm:100", set("comment", "a\nstate: x")), "comment", 0, "a single line")
-	invalid(t, h.HASet(t.Context(), "vm:100", set("after", "vm:100")), "after", 0, "itself")
-	invalid(t, h.HASet(t.Context(), "vm:100", set("after", "vm:999")), "after", 0, "vm:999", "not an HA resource")
-	invalid(t, h.HASet(t.Context(), "vm:101", set("after", "vm:100:30")), "after", 0,
+	wantInvalid(t, h.HASet(t.Context(), "vm:100", set("max_restart", "often")), "max_restart", 0, `"often"`)
+	wantInvalid(t, h.HASet(t.Context(), "vm:100", set("state", "running")), "state", 0, "started")
+	wantInvalid(t, h.HASet(t.Context(), "vm:100", set("comment", "a\nstate: x")), "comment", 0, "a single line")
+	wantInvalid(t, h.HASet(t.Context(), "vm:100", set("after", "vm:100")), "after", 0, "itself")
+	wantInvalid(t, h.HASet(t.Context(), "vm:100", set("after", "vm:999")), "after", 0, "vm:999", "not an HA resource")
+	wantInvalid(t, h.HASet(t.Context(), "vm:101", set("after", "vm:100:30")), "after", 0,
 		"vm:100 after vm:101 after vm:100")
-	invalid(t, h.HASet(t.Context(), "vm:100", set("reset-on", "bored")), "reset-on", 0, `"bored"`)
+	wantInvalid(t, h.HASet(t.Context(), "vm:100", set("reset-on", "bored")), "reset-on", 0, `"bored"`)
 	if diff := cmp.Diff(want, n.Get(state.HAResourcesKey)); diff != "" {
 		t.Errorf("a refusal changed the file: %s", diff)
 	}
@@ -129,23 +129,23 @@ func TestConflictingRuleIsRefusedWithMinimalSet(t *testing.T) {
 		n.Sync()
 		return err
 	}
-	invalid(t, add("resource-affinity", "first", set("resources", "vm:100", "affinity", "negative")), "rule", 0,
+	wantInvalid(t, add("resource-affinity", "first", set("resources", "vm:100", "affinity", "negative")), "rule", 0,
 		"rule first is invalid")
 	testutil.Must(t, add("resource-affinity", "apart", set("resources", "vm:100,vm:101", "affinity", "negative")))
 	testutil.Must(t, add("node-affinity", "other", set("resources", "vm:102", "nodes", "n1")))
 	before := n.Get(state.HARulesKey)
-	invalid(t, add("resource-affinity", "together", set("resources", "vm:100,vm:101,vm:102", "affinity", "positive")),
+	wantInvalid(t, add("resource-affinity", "together", set("resources", "vm:100,vm:101,vm:102", "affinity", "positive")),
 		"rule", 0, "apart and together conflict")
-	invalid(t, add("resource-affinity", "lonely", set("resources", "vm:100", "affinity", "positive")), "rule", 0,
+	wantInvalid(t, add("resource-affinity", "lonely", set("resources", "vm:100", "affinity", "positive")), "rule", 0,
 		"rule lonely is invalid: it contains only")
-	invalid(t, add("node-affinity", "nowhere", set("resources", "vm:100", "nodes", "n9")), "nodes", 0, "n9",
+	wantInvalid(t, add("node-affinity", "nowhere", set("resources", "vm:100", "nodes", "n9")), "nodes", 0, "n9",
 		"n1, n2, n3")
-	invalid(t, add("node-affinity", "nobody", set("resources", "vm:999", "nodes", "n1")), "resources", 0,
+	wantInvalid(t, add("node-affinity", "nobody", set("resources", "vm:999", "nodes", "n1")), "resources", 0,
 		"cannot use unmanaged resource(s) vm:999")
-	invalid(t, add("node-affinity", "x", set("resources", "vm:100", "nodes", "n1")), "rule", 0, `"x"`)
-	invalid(t, add("node-affinity", "heavy", set("resources", "vm:100", "nodes", "n1", "weight", "5")), "weight", 0,
+	wantInvalid(t, add("node-affinity", "x", set("resources", "vm:100", "nodes", "n1")), "rule", 0, `"x"`)
+	wantInvalid(t, add("node-affinity", "heavy", set("resources", "vm:100", "nodes", "n1", "weight", "5")), "weight", 0,
 		"not supported by a node-affinity rule")
-	invalid(t, add("node-affinity", "empty", set("resources", "vm:100")), "nodes", 0, "has no nodes")
+	wantInvalid(t, add("node-affinity", "empty", set("resources", "vm:100")), "nodes", 0, "has no nodes")
 	if diff := cmp.Diff(before, n.Get(state.HARulesKey)); diff != "" {
 		t.Errorf("a refusal changed the file: %s", diff)
 	}
@@ -158,7 +158,7 @@ func TestConflictingRuleIsRefusedWithMinimalSet(t *testing.T) {
 		t.Errorf("%q", got)
 	}
 	testutil.Must(t, add("resource-affinity", "together", set("resources", "vm:100,vm:101", "affinity", "positive")))
-	invalid(t, r.SetRule(t.Context(), "apart", set("disable", "0")), "rule", 0, "conflict")
+	wantInvalid(t, r.SetRule(t.Context(), "apart", set("disable", "0")), "rule", 0, "conflict")
 }
 
 func TestImportedConflictCanBeFixedRuleByRule(t *testing.T) {
@@ -195,7 +195,7 @@ func TestLegacyHAGroupsAreListedAndTreatedAsRules(t *testing.T) {
 	err = n.Member.Backend.Rules.AddRule(t.Context(), api.Section{
 		Type: "node-affinity", ID: "second", Values: set("resources", "vm:100", "nodes", "n3").Set,
 	})
-	invalid(t, err, "rule", 0, "ha-group-fast", "second")
+	wantInvalid(t, err, "rule", 0, "ha-group-fast", "second")
 }
 
 func TestInvalidHAFileIsReportedAndNotOverwritten(t *testing.T) {
@@ -216,7 +216,7 @@ func TestInvalidHAFileIsReportedAndNotOverwritten(t *testing.T) {
 		state.FenceCfgKey:    b.Fencing.RemoveFenceMethod(t.Context(), "bmc"),
 	} {
 		line := map[bool]int{true: 2, false: 3}[key == state.HAResourcesKey]
-		invalid(t, err, strings.TrimPrefix(key, "config/"), line, "fix this error before making other changes")
+		wantInvalid(t, err, strings.TrimPrefix(key, "config/"), line, "fix this error before making other changes")
 	}
 	for key, text := range files {
 		if n.Get(key) != text {
@@ -251,9 +251,9 @@ func TestOptionsThatHaveNoEffectAreRefusedByName(t *testing.T) {
 		t.Error(got)
 	}
 	before := n.Get(state.DatacenterKey)
-	invalid(t, o.SetOptions(t.Context(), set("language", "fr")), "language", 0, "no effect", "browser's language")
-	invalid(t, o.SetOptions(t.Context(), set("tag-style", "shape=full")), "tag-style", 0, "no effect")
-	invalid(t, o.SetOptions(t.Context(), api.Edit{Delete: []string{"colour"}}), "delete", 0, "unknown setting")
+	wantInvalid(t, o.SetOptions(t.Context(), set("language", "fr")), "language", 0, "no effect", "browser's language")
+	wantInvalid(t, o.SetOptions(t.Context(), set("tag-style", "shape=full")), "tag-style", 0, "no effect")
+	wantInvalid(t, o.SetOptions(t.Context(), api.Edit{Delete: []string{"colour"}}), "delete", 0, "unknown setting")
 	n.Put(state.DatacenterKey, before+"language: de\ncolour: red\n")
 	testutil.Must(t, o.SetOptions(t.Context(), api.Edit{Delete: []string{"language", "colour"}}))
 	for key, value := range map[string]string{
@@ -265,7 +265,7 @@ func TestOptionsThatHaveNoEffectAreRefusedByName(t *testing.T) {
 			t.Errorf("%s: %v", key, err)
 		}
 	}
-	invalid(t, o.SetOptions(t.Context(), set("ha", "")), "ha", 0, "a single non-empty line")
+	wantInvalid(t, o.SetOptions(t.Context(), set("ha", "")), "ha", 0, "a single non-empty line")
 	if got := n.Get(state.DatacenterKey); got != before {
 		t.Errorf("a refusal changed the file:\n%s", got)
 	}
@@ -290,12 +290,12 @@ func TestFailureToleranceIsLimitedByQuorum(t *testing.T) {
 		if err := haadmin.CheckTolerance(nodes, tt.limit); err != nil {
 			t.Errorf("%v: %v", tt.votes, err)
 		}
-		invalid(t, haadmin.CheckTolerance(nodes, tt.limit+1), "failures-to-tolerate", 0,
+		wantInvalid(t, haadmin.CheckTolerance(nodes, tt.limit+1), "failures-to-tolerate", 0,
 			fmt.Sprintf("use at most %d", tt.limit))
 	}
 	n := agenttest.NewAPINode(t)
 	n.Put(state.DatacenterKey, "failures-to-tolerate: 9\n") // the cluster once had more nodes, or the file was imported
-	invalid(t, n.Member.Backend.Options.SetOptions(t.Context(), set("failures-to-tolerate", "9")),
+	wantInvalid(t, n.Member.Backend.Options.SetOptions(t.Context(), set("failures-to-tolerate", "9")),
 		"failures-to-tolerate", 0, "loses quorum")
 	testutil.Must(t, n.Member.Backend.Options.SetOptions(t.Context(), set("ha", "shutdown_policy=freeze")))
 }
@@ -467,7 +467,7 @@ func TestEmptyNodeRequestIsDeleted(t *testing.T) {
 	if got := n.Get(key); got != "" {
 		t.Errorf("%q is left", got)
 	}
-	invalid(t, c.Disarm(t.Context(), api.HADisarm{Mode: "sleep"}), "mode", 0, "freeze or ignore")
+	wantInvalid(t, c.Disarm(t.Context(), api.HADisarm{Mode: "sleep"}), "mode", 0, "freeze or ignore")
 }
 
 func TestHACanBeDisarmedForALimitedTime(t *testing.T) {
@@ -503,7 +503,7 @@ func TestLabelsArePartOfTheNodesRecord(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	bad := "a b"
-	invalid(t, n.Member.Backend.Nodes.Label(t.Context(), "n2", &bad, nil), "rack", 0, "rack")
+	wantInvalid(t, n.Member.Backend.Nodes.Label(t.Context(), "n2", &bad, nil), "rack", 0, "rack")
 }
 
 func TestFenceMethodsAreValidatedBeforeTheyAreSaved(t *testing.T) {
@@ -513,17 +513,17 @@ func TestFenceMethodsAreValidatedBeforeTheyAreSaved(t *testing.T) {
 	testutil.Must(t, f.SetFenceMethod(t.Context(), api.Section{Type: "ipmi", ID: "bmc"}, good, "hush"))
 	before := n.Get(state.FenceCfgKey)
 	n.Sync()
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "ipmi", ID: "two"}, set("node", "n2", "address", "a b"),
+	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "ipmi", ID: "two"}, set("node", "n2", "address", "a b"),
 		""), "address", 0, "address")
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("node", "n9"), ""), "node", 0, "n9")
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("storages", "nas"), ""), "storages", 0,
+	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("node", "n9"), ""), "node", 0, "n9")
+	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("storages", "nas"), ""), "storages", 0,
 		"not a valid option")
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "redfish", ID: "bmc"}, set("timeout", "5"), ""), "type",
+	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "redfish", ID: "bmc"}, set("timeout", "5"), ""), "type",
 		0, "ipmi")
-	invalid(t, f.SetFenceFile(t.Context(), "ipmi: bmc\n\tnode n2\n\taddress a b\n", ""), "address", 3, "address")
-	invalid(t, f.SetFenceFile(t.Context(), "\n\napc: pdu\n\tnode n2\n", ""), "type", 3, "apc",
+	wantInvalid(t, f.SetFenceFile(t.Context(), "ipmi: bmc\n\tnode n2\n\taddress a b\n", ""), "address", 3, "address")
+	wantInvalid(t, f.SetFenceFile(t.Context(), "\n\napc: pdu\n\tnode n2\n", ""), "type", 3, "apc",
 		"use ipmi, redfish or ceph")
-	invalid(t, f.SetFenceFile(t.Context(), strings.ReplaceAll(before, "n2", "n9"), ""), "node", 3, "n9")
+	wantInvalid(t, f.SetFenceFile(t.Context(), strings.ReplaceAll(before, "n2", "n9"), ""), "node", 3, "n9")
 	if err := f.SetFenceMethod(t.Context(), api.Section{ID: "none"}, good, ""); !errors.Is(err, model.ErrNotFound) {
 		t.Error(err)
 	}
@@ -534,10 +534,10 @@ func TestFenceMethodsAreValidatedBeforeTheyAreSaved(t *testing.T) {
 		t.Error("the password was not stored with the method")
 	}
 	gone := set("password-file", "priv/fence/gone")
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, gone, ""), "password-file", 0,
+	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, gone, ""), "password-file", 0,
 		"priv/fence/gone does not exist")
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("address", "a b"), "other"), "address", 0)
-	invalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("timeout", "20"), "a\nb"), "secret", 0)
+	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("address", "a b"), "other"), "address", 0)
+	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("timeout", "20"), "a\nb"), "secret", 0)
 	if diff := cmp.Diff(before, n.Get(state.FenceCfgKey)); diff != "" || n.Get("config/priv/fence/bmc") != "hush\n" {
 		t.Errorf("a refusal changed the file or the password: %s", diff)
 	}
@@ -545,18 +545,18 @@ func TestFenceMethodsAreValidatedBeforeTheyAreSaved(t *testing.T) {
 	if n.Get("config/priv/fence/bmc") != "hush\n" {
 		t.Error("the password is missing")
 	}
-	invalid(t, f.SetFenceSecret(t.Context(), "../sauh-ca.key", "x"), "name", 0)
-	invalid(t, f.SetFenceSecret(t.Context(), "bmc", "a\nb"), "secret", 0)
+	wantInvalid(t, f.SetFenceSecret(t.Context(), "../sauh-ca.key", "x"), "name", 0)
+	wantInvalid(t, f.SetFenceSecret(t.Context(), "bmc", "a\nb"), "secret", 0)
 	testutil.Must(t, f.SetFenceSecret(t.Context(), "bmc", ""))
 	if n.Get("config/priv/fence/bmc") != "" {
 		t.Error("the password still exists")
 	}
 	refused := f.SetFenceMethod(t.Context(), api.Section{Type: "ceph", ID: "blocklist"},
 		api.Edit{Set: map[string]string{"storages": "nas"}}, "")
-	invalid(t, refused, "storages", 0, "it has no effect")
+	wantInvalid(t, refused, "storages", 0, "it has no effect")
 	refused = f.SetFenceMethod(t.Context(), api.Section{Type: "ceph", ID: "blocklist"}, set("storages", "nas,fast"), "")
-	invalid(t, refused, "storages", 0, `storage "fast" does not exist in storage.cfg; available storages: nas`)
-	invalid(t, f.SetFenceFile(t.Context(), "ceph: blocklist\n\tstorages nas,fast\n", ""), "storages", 2,
+	wantInvalid(t, refused, "storages", 0, `storage "fast" does not exist in storage.cfg; available storages: nas`)
+	wantInvalid(t, f.SetFenceFile(t.Context(), "ceph: blocklist\n\tstorages nas,fast\n", ""), "storages", 2,
 		`storage "fast" does not exist`)
 	n.Sync()
 	all, err := f.FenceMethods(t.Context())
@@ -588,10 +588,10 @@ func TestFenceMethodAndPasswordAreSavedAtomically(t *testing.T) {
 		t.Errorf("the file is\n%s", before)
 	}
 	// After a refusal, both are unchanged.
-	invalid(t, f.SetFenceMethod(t.Context(), two, set("timeout", "20"), "a\nb"), "secret", 0)
-	invalid(t, f.SetFenceMethod(t.Context(), two, set("timeout", "20"), "\n"), "secret", 0)
-	invalid(t, f.SetFenceMethod(t.Context(), two, set("address", "a b"), "new"), "address", 0, "address")
-	invalid(t, f.SetFenceMethod(t.Context(), two, set("password-file", "priv/fence/other"), "new"), "password-file", 0)
+	wantInvalid(t, f.SetFenceMethod(t.Context(), two, set("timeout", "20"), "a\nb"), "secret", 0)
+	wantInvalid(t, f.SetFenceMethod(t.Context(), two, set("timeout", "20"), "\n"), "secret", 0)
+	wantInvalid(t, f.SetFenceMethod(t.Context(), two, set("address", "a b"), "new"), "address", 0, "address")
+	wantInvalid(t, f.SetFenceMethod(t.Context(), two, set("password-file", "priv/fence/other"), "new"), "password-file", 0)
 	if n.Get(state.FenceCfgKey) != before || n.Get(haadmin.FenceSecretKey+"two") != "hush\n" || len(writes) != 1 {
 		t.Errorf("after refusals: %v, the file is\n%s", writes, n.Get(state.FenceCfgKey))
 	}
@@ -600,6 +600,7 @@ func TestFenceMethodAndPasswordAreSavedAtomically(t *testing.T) {
 func TestWhatIfListsUnrecoverableGuests(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101, 102)
 	n.Put(model.GuestConfigKey("n1", 103), "memory: 512\n")
+	// The protection record says which node may run an HA-managed guest.
 	n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n\nvm: 101\n\tstate disabled\n\nvm: 102\n\tstate started\n")
 	n.Put(model.HAStatusPrefix+"vm:102",
@@ -628,7 +629,7 @@ func TestWhatIfListsUnrecoverableGuests(t *testing.T) {
 		t.Errorf("two of three: %+v, %v", plan, err)
 	}
 	_, err = n.Member.Backend.HA.HAWhatIf(t.Context(), nil)
-	invalid(t, err, "nodes", 0)
+	wantInvalid(t, err, "nodes", 0)
 }
 
 func TestExplainListsRulesDecisionsAndEveryNode(t *testing.T) {
@@ -707,11 +708,11 @@ func TestRemovingAMethodDeletesItsPasswordUnlessAnotherOneUsesIt(t *testing.T) {
 	}
 }
 
-// verdicts is an alias for embedding, because the type's own name is that of a method.
-type verdicts = agenttest.LastSeen
+// observerStub is an alias for embedding: under its own name, the field would collide with the method LastSeen.
+type observerStub = agenttest.LastSeen
 
 // recentlyFenced was last seen a minute ago, and fenced a second ago.
-type recentlyFenced struct{ verdicts }
+type recentlyFenced struct{ observerStub }
 
 func (recentlyFenced) Renewed(string) (time.Duration, bool) {
 	return sys.BootTime() - time.Minute, true

@@ -44,5 +44,5 @@ func TestInvalidResourcesFileFallsBackToLastValidOne(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "ha/resources.cfg") {
 		t.Errorf("stop: got %v, want an error that names the file", err)
 	}
-	invalid(t, b.HA.HASet(ctx, "vm:100", set("max_restart", "3")), "ha/resources.cfg", 2, "fix this error")
+	wantInvalid(t, b.HA.HASet(ctx, "vm:100", set("max_restart", "3")), "ha/resources.cfg", 2, "fix this error")
 }

@@ -26,7 +26,7 @@ func TestAMigrationNetworkWithoutAnAddressIsRefusedAndReported(t *testing.T) {
 	o := n.Member.Backend.Options
 	ended, cancel := context.WithCancel(t.Context())
 	cancel() // skips doctor's probes of the machine
-	invalid(t, o.SetOptions(t.Context(), set("migration", absentNetwork)), "migration", 0, "198.51.100.0/32 on n1")
+	wantInvalid(t, o.SetOptions(t.Context(), set("migration", absentNetwork)), "migration", 0, "198.51.100.0/32 on n1")
 
 	n.Put(state.DatacenterKey, "migration: "+absentNetwork+"\n") // the node joined later, or lost its address
 	got := n.Member.Backend.Doctor.Examine(ended).Issues
@@ -53,7 +53,7 @@ func TestOtherNodesAreAskedForTheirAddressInTheMigrationNetwork(t *testing.T) {
 		network := migration.Network{Node: "n1", Roster: n.Member.Roster, Peers: peers, Online: online}
 		err := network.Check(t.Context(), pveconf.DatacenterOf(map[string]string{"migration": presentNetwork}))
 		if refused {
-			invalid(t, err, "migration", 0, "on n2;")
+			wantInvalid(t, err, "migration", 0, "on n2;")
 		} else if err != nil {
 			t.Errorf("with the response %s: %v", response, err)
 		}

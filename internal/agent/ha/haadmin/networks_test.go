@@ -45,6 +45,7 @@ func TestMissingNetworkExcludesNodeOnlyIfItsReportIsCurrent(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := agenttest.NewAPINode(t, 100)
 			n.Put(model.GuestConfigKey("n1", 100), tc.conf)
+			// The protection record says which node may run an HA-managed guest.
 			n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
 			if tc.bridges != "" {
 				n.Put(model.HABridgesPrefix+"n2", tc.bridges)

@@ -29,7 +29,7 @@ func TestNotesAreStoredAsCommentsAndDisplayOptionsAreValidated(t *testing.T) {
 	for _, c := range [][2]string{
 		{"keyboard", "xx"}, {"console", "vv"}, {"tag-style", "shape=full"}, {"tag-style", "color-map=a:red"},
 	} {
-		invalid(t, o.SetOptions(t.Context(), set(c[0], c[1])), c[0], 0)
+		wantInvalid(t, o.SetOptions(t.Context(), set(c[0], c[1])), c[0], 0)
 	}
 }
 

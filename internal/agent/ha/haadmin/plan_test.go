@@ -70,6 +70,7 @@ func TestALossOfQuorumFreezesTheHAGuestsOfTheRemainingNode(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	for id, st := range map[string]ha.StatusState{"100": ha.StatusStarted, "101": ha.StatusStopped} {
 		n.Put(model.HAStatusPrefix+"vm:"+id, string(state.MustJSON(ha.Status{State: st, Node: "n1"})))
+		// The protection record says which node may run an HA-managed guest.
 		n.Put(model.ProtectedPrefix+id, `{"node":"n1"}`)
 	}
 	frozen := func(nodes ...string) (sids []string) {

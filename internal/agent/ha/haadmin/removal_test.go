@@ -19,7 +19,7 @@ import (
 type laggingStore struct {
 	store.Store
 	read     context.Context
-	noteRead context.CancelFunc
+	markRead context.CancelFunc
 }
 
 func (s laggingStore) Watch(ctx context.Context, prefix string, from int64) <-chan store.Batch {
@@ -29,15 +29,15 @@ func (s laggingStore) Watch(ctx context.Context, prefix string, from int64) <-ch
 
 func (s laggingStore) List(ctx context.Context, prefix string, r store.Read) ([]store.KV, int64, error) {
 	if r == store.Linearizable {
-		s.noteRead()
+		s.markRead()
 	}
 	return s.Store.List(ctx, prefix, r)
 }
 
-// lagBehind makes the node's view of the HA resources miss all changes from now on, until it asks for them.
+// lagBehind makes the node's cache of the HA resources miss all changes from now on, until its next linearizable read.
 func lagBehind(t *testing.T, n *agenttest.Node) {
 	s := laggingStore{Store: n.Store}
-	s.read, s.noteRead = context.WithCancel(t.Context())
+	s.read, s.markRead = context.WithCancel(t.Context())
 	cache := storecache.New(s, n.Member.Log, nil)
 	var wg sync.WaitGroup
 	wg.Go(func() { cache.Run(t.Context()) })

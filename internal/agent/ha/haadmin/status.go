@@ -73,6 +73,7 @@ func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 		return out, nil //nolint:nilerr // Problems reports it, and the tolerance needs the resources
 	}
 	owners := ownersIn(snap)
+	// A verdict says whether and where HA would recover a resource if its node failed.
 	verdicts := map[string]*api.HAProtection{}
 	if view.Quorate {
 		for _, v := range h.Verdicts.Of(view) {
@@ -161,7 +162,7 @@ func (h *Status) nodeStatus(p ha.Assessment, view ha.View, n model.Node) api.HAN
 	i := slices.IndexFunc(view.Members, func(m ha.Member) bool { return m.Name == n.Name })
 	if i >= 0 {
 		m := view.Members[i]
-		s.Mode, s.Lost = string(np.Shutdown), describeLosses(m.Health)
+		s.Mode, s.Lost = string(np.Shutdown), describeFaults(m.Health)
 		if m.Request.Maintenance {
 			s.Mode = "maintenance"
 		}
@@ -183,7 +184,7 @@ func (h *Status) nodeStatus(p ha.Assessment, view ha.View, n model.Node) api.HAN
 	return s
 }
 
-func describeLosses(h ha.NodeHealth) string {
+func describeFaults(h ha.NodeHealth) string {
 	var parts []string
 	for _, name := range h.Lost {
 		parts = append(parts, "storage "+name)
@@ -311,8 +312,8 @@ func (h *Status) emptyPlan(nodes []string) api.HAPlan {
 	return api.HAPlan{Lost: nodes, Moves: []api.HAPlacement{}, Down: []api.HAPlacement{}, Quorate: quorate}
 }
 
-// frozenOnQuorumLoss lists the running guests on the surviving nodes that their guards would freeze if the lost nodes
-// cost the cluster its quorum.
+// frozenOnQuorumLoss lists the running guests on the surviving nodes that each node's guard (its self-fencing daemon)
+// would freeze if the lost nodes cost the cluster its quorum.
 func frozenOnQuorumLoss(v ha.View, lost []string) (out []api.HAPlacement) {
 	for _, g := range v.Guests {
 		st := v.Statuses[g.VMID].State

@@ -220,6 +220,7 @@ func TestRecoveryDropsStaleLock(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	from := model.GuestConfigKey("n2", 200)
 	n.Put(from, "# kept\nlock: backup\nmemory: 512\n")
+	// A liveness record holds a node's lease. Its epoch rises each time the node is fenced.
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":5,"fenced":true}`)
 	rev := func(key string) int64 { kv, _ := n.Member.Cache.Snapshot().Get(key); return kv.ModRevision }
 	_, err := n.Member.Manager.Do(t.Context(), ha.Recover{
@@ -233,6 +234,7 @@ func TestRecoveryDropsStaleLock(t *testing.T) {
 	}
 }
 
+// The protection record says which node may run an HA-managed guest.
 func TestHandoverMovesConfigAndProtectionRecord(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
@@ -265,6 +267,7 @@ func TestHandoverMovesConfigAndProtectionRecord(t *testing.T) {
 		t.Errorf("with an unknown run state: %v", err)
 	}
 	n.Member.Processes.SetUnknown(100, nil)
+	// The guard is the node's self-fencing daemon, with which HA-managed guests are registered.
 	g := n.StartGuard()
 	g.SetGroups(lease.GroupStatus{Name: "100", State: lease.Killing})
 	testutil.Must(t, n.Member.Liveness.Refresh(t.Context()))

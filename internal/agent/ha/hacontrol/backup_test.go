@@ -15,6 +15,7 @@ import (
 func TestHAInterruptsABackupToStartOrStopItsGuest(t *testing.T) {
 	for by, action := range map[string]ha.Action{"HA: start": ha.Start{VMID: 100}, "HA: stop": ha.Stop{VMID: 100}} {
 		n, _, _ := agenttest.NewStartNode(t)
+		// Give the node a valid lease.
 		n.SetEpoch(1)
 		n.Put(state.HAResourcesKey, "vm: 100\n")
 		n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n")

@@ -42,8 +42,8 @@ type script struct {
 	ended  chan struct{}
 }
 
-// play runs a machine in a synctest bubble. next returns the actions for event number i.
-func play(
+// runScript runs a machine in a synctest bubble. next returns the actions for event number i.
+func runScript(
 	t *testing.T, next func(i int, ev ha.Event) []ha.Action, do func(context.Context, ha.Action) (int64, error),
 	changes ...<-chan struct{},
 ) *script {
@@ -87,7 +87,7 @@ func TestEveryActionGetsExactlyOneResult(t *testing.T) {
 				model.Errorf(model.ErrBusy, "busy"), errors.New("disk failure"),
 			}[id%5]
 		}
-		s := play(t, func(i int, _ ha.Event) (out []ha.Action) {
+		s := runScript(t, func(i int, _ ha.Event) (out []ha.Action) {
 			for id := model.VMID(0); i == 0 && id < actions; id++ {
 				out = append(out, ha.Start{VMID: id})
 			}
@@ -128,7 +128,7 @@ func TestEveryActionGetsExactlyOneResult(t *testing.T) {
 func TestSimultaneousResultsAreFollowedByOneView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const actions = 500
-		s := play(t, func(i int, _ ha.Event) (out []ha.Action) {
+		s := runScript(t, func(i int, _ ha.Event) (out []ha.Action) {
 			for id := model.VMID(0); i == 0 && id < actions; id++ {
 				out = append(out, ha.Stop{VMID: id})
 			}
@@ -157,7 +157,7 @@ func TestSimultaneousResultsAreFollowedByOneView(t *testing.T) {
 
 func TestViewFollowsEachResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := play(t, func(i int, _ ha.Event) []ha.Action {
+		s := runScript(t, func(i int, _ ha.Event) []ha.Action {
 			if i == 0 {
 				return []ha.Action{ha.Stop{VMID: 100}, ha.Stop{VMID: 101}, ha.Stop{VMID: 102}}
 			}
@@ -184,7 +184,7 @@ func TestWakeTimerFiresAndIsReplacedByNextActions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		var at []time.Duration
-		s := play(t, func(i int, _ ha.Event) []ha.Action {
+		s := runScript(t, func(i int, _ ha.Event) []ha.Action {
 			at = append(at, time.Since(start).Round(time.Second))
 			switch i {
 			case 0, 1:
@@ -206,7 +206,7 @@ func TestWakeTimerFiresAndIsReplacedByNextActions(t *testing.T) {
 
 func TestDueWakeupDoesNotSpin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := play(t, func(int, ha.Event) []ha.Action { return []ha.Action{ha.Wake{At: 0}} }, nil)
+		s := runScript(t, func(int, ha.Event) []ha.Action { return []ha.Action{ha.Wake{At: 0}} }, nil)
 		time.Sleep(time.Second)
 		s.cancel()
 		<-s.ended
@@ -219,7 +219,7 @@ func TestDueWakeupDoesNotSpin(t *testing.T) {
 func TestChangeTriggersAView(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		one, two := make(chan struct{}, 1), make(chan struct{}, 1)
-		s := play(t, func(int, ha.Event) []ha.Action { return nil }, nil, one, two)
+		s := runScript(t, func(int, ha.Event) []ha.Action { return nil }, nil, one, two)
 		for i, c := range []chan struct{}{one, two, one} {
 			synctest.Wait()
 			if n := len(s.seen()); n != i+1 {
@@ -239,7 +239,7 @@ func TestChangeTriggersAView(t *testing.T) {
 func TestLoopWaitsForRunningActionsBeforeExiting(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		done := false
-		s := play(t, func(i int, _ ha.Event) []ha.Action {
+		s := runScript(t, func(i int, _ ha.Event) []ha.Action {
 			if i == 0 {
 				return []ha.Action{ha.Stop{VMID: 100}}
 			}
@@ -274,7 +274,9 @@ func defaultPolicy() ha.Policy {
 func TestTheManagersViewShowsTheStoreAsOfOneRevision(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(model.ManagerKey, `{"node":"n2","term":4}`)
+	// A liveness record holds a node's lease. Its epoch rises each time the node is fenced.
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1}`)
+	// The protection record says which node may run an HA-managed guest.
 	n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
 	n.Put(model.IntentPrefix+"200", `{"vmid":200,"source":"n2","target":"n1"}`)
 	n.Put(model.HAStatusPrefix+"vm:100", `{"state":"started","node":"n1"}`)
@@ -447,7 +449,7 @@ func TestTheWorkersViewShowsThisNodesGuests(t *testing.T) {
 	}
 }
 
-// The guard may have released or kept a guest independently of this agent.
+// The guard (the node's self-fencing daemon) may have released or kept a guest independently of this agent.
 func TestWorkerViewShowsGuardedGuests(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	g := n.StartGuard()

@@ -28,7 +28,8 @@ const (
 )
 
 // History records failovers under [ha.FailoversKey]. It writes in transactions of its own, after the fact, so a
-// recovery never waits for it or fails because of it. Events that are unwritten when the agent stops are lost.
+// recovery never waits for it or fails because of it. Events that are unwritten when the agent stops are lost. A
+// failover is identified by the failed node and its epoch (a counter that rises each time the node is fenced).
 type History struct {
 	node   string
 	log    *slog.Logger

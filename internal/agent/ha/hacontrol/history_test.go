@@ -60,6 +60,7 @@ func TestTheNextManagerCompletesTheRecordOfAFailover(t *testing.T) {
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n\nvm: 101\n\tstate stopped\n")
 	n.Put(ha.FailoversKey, "damaged")
 	n.Put(model.ManagerKey, string(state.MustJSON(model.Manager{Node: "n1"})))
+	// The epoch is a counter that rises each time the node is fenced.
 	fenced := model.Live{Epoch: 2, Fenced: true}
 	n.Put(model.LivePrefix+"n3", string(state.MustJSON(fenced)))
 	// This status is older than the recovery, so it is not its outcome.

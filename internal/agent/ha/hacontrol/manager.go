@@ -41,8 +41,9 @@ type ManagerDeps struct {
 type Manager struct {
 	ManagerDeps
 
-	guests            guestCache
-	lastFenceRevision atomic.Int64 // the revision of the liveness record in the last attempt to fence a node
+	guests guestCache
+	// the revision of the liveness record (the node's lease key) in the last attempt to fence a node
+	lastFenceRevision atomic.Int64
 }
 
 // NewManager returns a new [Manager]. It starts nothing.
@@ -53,6 +54,7 @@ func NewManager(d ManagerDeps) *Manager {
 // livenessObserver reports the liveness of other nodes, and whether this one has a lease.
 type livenessObserver interface {
 	guest.Observer
+	// Valid also returns the node's epoch, a counter that rises each time it is fenced.
 	Valid() (epoch uint64, ok bool)
 }
 

@@ -24,6 +24,7 @@ func TestManualHasTimingsOfEachProfile(t *testing.T) {
 	seconds := func(d time.Duration) string { return fmt.Sprintf("%g s", d.Seconds()) }
 	for _, name := range []string{lease.ProfileDefault, lease.ProfileFast, lease.ProfileSlow} {
 		manager := hacontrol.Params(testutil.Value(lease.Profile(name))(t))
+		// The timings of the guard, the node's self-fencing daemon.
 		guard := testutil.Value(lease.GuardProfile(name))(t)
 		freezeWithITCO := "uses `softdog`"
 		if p := guard.WithWatchdog(guard.Watchdog, 2*guard.Watchdog); p.Validate() == nil { // one or two countdowns

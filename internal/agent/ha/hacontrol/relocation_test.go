@@ -43,6 +43,7 @@ func TestAGuestIsNotStoppedForATargetThatDeclinesIt(t *testing.T) {
 
 func TestReleaseOfAnExitedGuestIsRetried(t *testing.T) {
 	n := agenttest.NewHANode(t)
+	// The guard is the node's self-fencing daemon, with which HA-managed guests are registered.
 	g := n.StartGuard()
 	g.SetGroups(lease.GroupStatus{Name: "100"}, lease.GroupStatus{Name: "101"},
 		lease.GroupStatus{Name: "102"})

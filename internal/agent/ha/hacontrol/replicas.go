@@ -84,7 +84,7 @@ func isSynchronous(job pveconf.Replication) bool {
 }
 
 // replicasMigrating reports whether a migration is using the replicas of a job that allows automatic failover. The
-// guard keeps protecting the guest meanwhile, as it does when its replicas lag.
+// guest stays registered with the guard (the node's self-fencing daemon) meanwhile, as it does when its replicas lag.
 func replicasMigrating(s storecache.Snapshot, jobs []pveconf.Replication, now time.Time) bool {
 	return slices.ContainsFunc(jobs, func(job pveconf.Replication) bool {
 		// a record that cannot be decoded counts as never synced

@@ -64,8 +64,9 @@ type trackedGuests struct {
 	ran map[model.VMID]bool
 }
 
-// files returns, by ID, the node's guests that are HA resources, are protected, or have or had a process. The worker
-// has nothing to do for any other guest. It kills a process whose guest is missing from the view.
+// files returns, by ID, the node's guests that are HA resources, have a protection record (the store's record of which
+// node may run an HA-managed guest), or have or had a process. The worker has nothing to do for any other guest. It
+// kills a process whose guest is missing from the view.
 func (t *trackedGuests) files(s storecache.Snapshot, node string, v ha.LocalView) []state.Guest {
 	t.mu.Lock()
 	defer t.mu.Unlock()

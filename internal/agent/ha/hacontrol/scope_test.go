@@ -31,6 +31,7 @@ func snapshotWith(t *testing.T, keys ...string) storecache.Snapshot {
 }
 
 func TestNonHAGuestChangeWakesOnlyItsNodesWorker(t *testing.T) {
+	// Guest 101 has an HA status, and 102 a protection record, which says which node may run an HA-managed guest.
 	s := snapshotWith(t, model.HAStatusPrefix+"vm:101", model.ProtectedPrefix+"102")
 	w := NewWorker(WorkerDeps{Node: "n1"})
 	for key, want := range map[string]struct{ manager, worker bool }{

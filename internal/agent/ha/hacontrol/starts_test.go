@@ -22,8 +22,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// hastarts are the tasks of HA's starts, the newest first.
-func hastarts(n *agenttest.Node) []model.Task {
+// haStartTasks returns the tasks in which HA started a guest, the newest first.
+func haStartTasks(n *agenttest.Node) []model.Task {
 	n.T.Helper()
 	all, err := n.Agent.Tasks.ListTasks(n.T.Context())
 	testutil.Must(n.T, err)
@@ -60,7 +60,7 @@ func TestStartRetriesOfLockedGuestShareOneTask(t *testing.T) {
 			"qemu-system-x86_64: -blockdev x: Failed to get \"write\" lock\nIs another process using the image [/x]?\n",
 		), 0o600))
 	tryStart(n, ha.FailLocked)
-	tasks := hastarts(n)
+	tasks := haStartTasks(n)
 	if len(tasks) != 1 || tasks[0].End != 0 {
 		t.Fatalf("%d tasks: %+v", len(tasks), tasks)
 	}
@@ -88,7 +88,7 @@ func TestStartRetriesOfLockedGuestShareOneTask(t *testing.T) {
 	(*n.Member.Worker.Starts()).EndUnless(func(model.VMID) bool { return false }) // it has moved away
 	awaitEnd(n, tasks[0].UPID, "lock")
 	tryStart(n, ha.FailLocked) // and has come back
-	if tasks := hastarts(n); len(tasks) != 2 {
+	if tasks := haStartTasks(n); len(tasks) != 2 {
 		t.Errorf("a guest that returned has %d tasks", len(tasks))
 	}
 }
@@ -100,7 +100,7 @@ func TestCountedStartFailureEndsTask(t *testing.T) {
 	n.Put(state.HAResourcesKey, "vm: 100\n")
 	for i := range 2 {
 		tryStart(n, ha.FailOther) // QEMU fails to start
-		tasks := hastarts(n)
+		tasks := haStartTasks(n)
 		if len(tasks) != i+1 {
 			t.Fatalf("%d tasks after %d failures", len(tasks), i+1)
 		}
@@ -131,7 +131,7 @@ func TestStartRetryTaskEndsWhenWorkerStops(t *testing.T) {
 	ctx, end := context.WithCancel(t.Context())
 	end()
 	n.Member.Worker.Run(ctx)
-	awaitEnd(n, hastarts(n)[0].UPID, "locked")
+	awaitEnd(n, haStartTasks(n)[0].UPID, "locked")
 }
 
 // The worker retries such a start soon, because the fenced node may still hold the lock.
@@ -152,7 +152,9 @@ func TestLockedImageHasOwnFailKind(t *testing.T) {
 	}
 }
 
-// This covers both a running and a stopped guest that becomes an HA resource.
+// A guest is registered with the guard (the node's self-fencing daemon) before its protection record (the store's
+// record of which node may run an HA-managed guest) is written. This covers both a running and a stopped guest that
+// becomes an HA resource.
 func TestTheWorkerAcknowledgesAfterTheGuardConfirmed(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n")

@@ -21,7 +21,8 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// ClusterRecords holds the store records that both HA views need.
+// ClusterRecords holds the store records that both HA views need. protected has the protection records, which say on
+// which node each HA-managed guest may run, and intents has the records of migrations in progress.
 type ClusterRecords struct {
 	storages  []pveconf.Storage
 	states    map[model.VMID]pveconf.HAState
@@ -42,7 +43,7 @@ type ClusterRecords struct {
 }
 
 // ReadCluster reads the records. After an error, the caller must decide nothing: with a record missing, a guest could
-// appear unprotected, tied to its node or not migrating, and HA could appear armed although it was disarmed.
+// appear not to be HA-managed, tied to its node or not migrating, and HA could appear armed although it was disarmed.
 func ReadCluster(s storecache.Snapshot, ruleCache *state.RuleCache) (ClusterRecords, error) {
 	storages, err1 := state.Effective(s, state.StorageCfgKey, pveconf.ParseStorages)
 	resources, err2 := state.Effective(s, state.HAResourcesKey, pveconf.ParseHAResources)
@@ -200,7 +201,7 @@ func addReplicas(
 		}
 		g.Replicas = &r
 	}
-	// the guard keeps protecting the guest while its replica is not in sync
+	// the guest stays registered for self-fencing while its replica is not in sync
 	if i := slices.IndexFunc(jobs, isSynchronous); g.Replicas == nil && i >= 0 {
 		r.Why, g.Replicas = "its replica on "+jobs[i].Target+" is not in sync; see `sauh replication list`", &r
 	}

@@ -51,7 +51,9 @@ type WorkerDeps struct {
 	ReportStray func(id model.VMID, owner string, started time.Time)
 }
 
-// Worker runs ha.Worker. It builds the local view, and executes the actions on this node's guests.
+// Worker runs ha.Worker. It builds the local view, and executes the actions on this node's guests. It registers
+// HA-managed guests with the guard (the node's self-fencing daemon), which freezes them when the lease expires. A
+// guest's protection record in the store names the node on which it is registered.
 type Worker struct {
 	WorkerDeps
 
@@ -93,7 +95,7 @@ func (w *Worker) Run(ctx context.Context) {
 			var more []ha.Action
 			state, more = state.Step(now, ev)
 			w.updateLeave(state, now, ev)
-			w.cancelUnguarded(ev)
+			w.cancelBackupsOnLeaseLoss(ev)
 			w.starts.endUnless(state.AwaitsStart)
 			return append(actions, more...)
 		},
@@ -115,9 +117,9 @@ func (w *Worker) updateLeave(state ha.Worker, now time.Duration, ev ha.Event) {
 	}
 }
 
-// cancelUnguarded cancels the backups of stopped HA resources when the lease is lost. The guard does not stop the
-// processes that read their disks, and another node may start the guests.
-func (w *Worker) cancelUnguarded(ev ha.Event) {
+// cancelBackupsOnLeaseLoss cancels the backups of stopped HA resources when the lease is lost. The guard does not stop
+// the processes that read their disks, and another node may start the guests.
+func (w *Worker) cancelBackupsOnLeaseLoss(ev ha.Event) {
 	v, ok := ev.(ha.LocalView)
 	if !ok || v.LeaseValid {
 		return
@@ -222,11 +224,11 @@ func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 		return setStatus(ctx, w.Store, a)
 	case ha.RegisterGuest:
 		return w.underSharedLock(a.VMID, "HA: enable protection", func() (int64, error) {
-			return w.doAcknowledge(ctx, a)
+			return w.doRegisterGuest(ctx, a)
 		})
 	case ha.ReleaseGuest:
 		return w.underSharedLock(a.VMID, guest.LockUnprotect, func() (int64, error) {
-			return w.doUnacknowledge(ctx, a)
+			return w.doReleaseGuest(ctx, a)
 		})
 	case ha.Start:
 		return w.underLock(ctx, a.VMID, "HA: start", func() (int64, error) { return 0, w.doStart(ctx, a) })
@@ -279,7 +281,7 @@ func (w *Worker) underSharedLock(id model.VMID, what string, f func() (int64, er
 	return f()
 }
 
-func (w *Worker) doAcknowledge(ctx context.Context, a ha.RegisterGuest) (int64, error) {
+func (w *Worker) doRegisterGuest(ctx context.Context, a ha.RegisterGuest) (int64, error) {
 	term := w.Protector.Term()
 	f, err := w.Files.Readable(a.VMID)
 	if err != nil {
@@ -301,7 +303,7 @@ func (w *Worker) doAcknowledge(ctx context.Context, a ha.RegisterGuest) (int64, 
 		store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: w.Node})))
 }
 
-func (w *Worker) doUnacknowledge(ctx context.Context, a ha.ReleaseGuest) (int64, error) {
+func (w *Worker) doReleaseGuest(ctx context.Context, a ha.ReleaseGuest) (int64, error) {
 	rev, err := state.Transact(ctx, w.Store, a.Compares(), store.Delete(model.ProtectedPrefix+a.VMID.String()))
 	if err != nil {
 		return 0, err
@@ -318,6 +320,7 @@ func (w *Worker) doStart(ctx context.Context, a ha.Start) error {
 	}
 	return w.starts.try(ctx, a.VMID, func(ctx context.Context, logf guest.Logf) error {
 		logf("%s", a.Reason)
+		// Fence markers are files on shared storage that tell fenced nodes to kill their frozen guests.
 		err := w.Starter.Start(ctx, lifecycle.Request{ID: a.VMID, HAOnly: true, Markers: a.FenceMarkers, Log: logf})
 		if errors.Is(err, storage.ErrUnreachable) {
 			return &storageError{err}

@@ -59,9 +59,9 @@ type ShutdownDeps struct {
 }
 
 // Shutdown shuts this node down gracefully. It announces the shutdown in the store (ha/node/<node>) before anything
-// stops, and lets the guests migrate or stop according to the policy in datacenter.cfg. It then sets Left in the node's
-// liveness record, which means a clean shutdown, so that no other node has to wait for its lease. Stopping only the
-// agent is not a shutdown: the guests keep running.
+// stops, and lets the guests migrate or stop according to the policy in datacenter.cfg. It then sets CleanShutdown in
+// the node's liveness record (the store key that a node rewrites to renew its lease), so that no other node has to wait
+// for its lease. Stopping only the agent is not a shutdown: the guests keep running.
 type Shutdown struct {
 	ShutdownDeps
 
@@ -76,7 +76,7 @@ func NewShutdown(d ShutdownDeps) *Shutdown {
 	return &Shutdown{ShutdownDeps: d}
 }
 
-// leaver sets and clears Left in this node's liveness record; *liveness.Liveness implements it.
+// leaver sets and clears CleanShutdown in this node's liveness record; *liveness.Liveness implements it.
 type leaver interface {
 	Leave(ctx context.Context) error
 	Return()
@@ -87,7 +87,7 @@ const (
 	shutdownPollInterval = 100 * time.Millisecond
 	// announceRetryInterval is the delay between writes of ha/node while there is no quorum.
 	announceRetryInterval = time.Second
-	// leaveTimeout bounds the write of Left. If that fails, the other nodes wait for the lease to expire.
+	// leaveTimeout bounds the write of CleanShutdown. If that fails, the other nodes wait for the lease to expire.
 	leaveTimeout = 10 * time.Second
 	// RecoveryTimeout is how long a drained node waits for its machine to begin going down before it returns to
 	// service.
@@ -399,8 +399,8 @@ func (e *Shutdown) mayBeStarting(selected func(model.VMID) bool) bool {
 	return false
 }
 
-// returnToService undoes the shutdown of the task upid, at most once: it clears Left, accepts guests again and deletes
-// ha/node. A later shutdown is not affected.
+// returnToService undoes the shutdown of the task upid, at most once: it clears CleanShutdown, accepts guests again and
+// deletes ha/node. A later shutdown is not affected.
 func (e *Shutdown) returnToService(upid string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -417,7 +417,7 @@ func (e *Shutdown) returnToService(upid string) {
 
 // retractAnnouncement deletes the ha/node record of a shutdown that was cancelled or predates this agent, and retries
 // until it succeeds. It first waits until the node has registered again, because HA immediately recovers the guests of
-// a node that has Left set and no such record. The record of a newer shutdown stays.
+// a node that has CleanShutdown set and no such record. The record of a newer shutdown stays.
 func (e *Shutdown) retractAnnouncement() {
 	key := model.HANodePrefix + e.Node
 	for e.Ctx.Err() == nil {
@@ -446,7 +446,7 @@ func (e *Shutdown) retractAnnouncement() {
 	}
 }
 
-// registered reports whether the node's liveness record is from this boot, and neither left nor fenced.
+// registered reports whether the node's liveness record is from this boot, and says neither shut down nor fenced.
 func (e *Shutdown) registered() bool {
 	live, err := storecache.Read[model.Live](e.Ctx, e.Store, model.LivePrefix+e.Node)
 	return err == nil && live.Value.BootID == e.BootID && !live.Value.CleanShutdown && !live.Value.Fenced

@@ -61,6 +61,7 @@ func newIsolatedShutdownNode(t *testing.T) *shutdownNode {
 
 func shutdownNodeOf(t *testing.T, base *agenttest.Node) *shutdownNode {
 	n := &shutdownNode{Node: base}
+	// The guard is the node's self-fencing daemon, with which HA-managed guests are registered.
 	n.StartGuard()
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
 	n.Put(model.GuestConfigKey("n1", 300), "memory: 16\n")
@@ -135,7 +136,7 @@ func TestHAGuestsStopAfterUnmanagedOnes(t *testing.T) {
 
 func TestNodeShutdownWaitsForHAGuests(t *testing.T) {
 	n := newShutdownNode(t)
-	unlock := n.occupy(100)
+	unlock := n.lockGuest(100)
 	done := make(chan error, 2)
 	go func() { done <- n.Member.Shutdown.DrainNode(t.Context(), false) }()
 	testutil.Eventually(t, "the unmanaged guest is stopped meanwhile", func() bool { return len(n.events()) == 1 })
@@ -166,8 +167,8 @@ func TestFailedPowerOffReturnsNodeToService(t *testing.T) {
 	testutil.Eventually(t, "the machine powers off or reboots", func() bool { return len(n.events()) == 3 })
 }
 
-// nextAgent stops the agent during a shutdown, and returns the Shutdown of a new agent in the given boot.
-func (n *shutdownNode) nextAgent(boot string) *maintenance.Shutdown {
+// restartAgent stops the agent during a shutdown, and returns the Shutdown of a new agent in the given boot.
+func (n *shutdownNode) restartAgent(boot string) *maintenance.Shutdown {
 	n.T.Helper()
 	old := n.Member.Shutdown
 	n.Agent.Tasks.Stop(qemumigrate.ErrAbandoned)
@@ -191,22 +192,22 @@ func (n *shutdownNode) nextAgent(boot string) *maintenance.Shutdown {
 	return next
 }
 
-// interrupted begins a shutdown with f, and stops the agent once it is announced.
-func interrupted(
+// interruptShutdown begins a shutdown with f, and stops the agent once it is announced.
+func interruptShutdown(
 	t *testing.T, f func(*maintenance.Shutdown) error, boot string,
 ) (n *shutdownNode, next *maintenance.Shutdown, unlock func()) {
 	n = newShutdownNode(t)
-	unlock = n.occupy(100)
+	unlock = n.lockGuest(100)
 	testutil.Must(t, f(n.Member.Shutdown))
 	testutil.Eventually(t, "the shutdown is announced", func() bool { return n.Get(model.HANodePrefix+"n1") != "" })
 	if boot == "" {
 		boot = n.Agent.BootID
 	}
-	return n, n.nextAgent(boot), unlock
+	return n, n.restartAgent(boot), unlock
 }
 
 func TestShutdownResumesAfterAgentRestart(t *testing.T) {
-	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error {
+	n, next, unlock := interruptShutdown(t, func(e *maintenance.Shutdown) error {
 		return e.ShutdownNode(t.Context(), true)
 	}, "")
 	next.Resume()
@@ -234,7 +235,7 @@ func TestShutdownResumesAfterAgentRestart(t *testing.T) {
 
 // The caller of a drain brings the machine down itself, and may have given up when the agent exited.
 func TestResumedDrainLeavesMachineUp(t *testing.T) {
-	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error {
+	n, next, unlock := interruptShutdown(t, func(e *maintenance.Shutdown) error {
 		_, err := e.Begin(t.Context(), maintenance.ShutdownRecord{Kind: ha.NodeShutdown})
 		return err
 	}, "")
@@ -264,7 +265,7 @@ func (l notifyingLeaver) Leave(ctx context.Context) error {
 }
 
 func TestShutdownFromEarlierBootIsForgotten(t *testing.T) {
-	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error {
+	n, next, unlock := interruptShutdown(t, func(e *maintenance.Shutdown) error {
 		return e.ShutdownNode(t.Context(), false)
 	}, "another boot")
 	unlock()
@@ -295,8 +296,8 @@ func TestFinishedShutdownIsNotResumed(t *testing.T) {
 	}
 }
 
-// occupy locks a guest as a migration does, once HA has released it.
-func (n *shutdownNode) occupy(id model.VMID) (unlock func()) {
+// lockGuest locks a guest as a migration does, once HA has released it.
+func (n *shutdownNode) lockGuest(id model.VMID) (unlock func()) {
 	n.T.Helper()
 	testutil.Eventually(n.T, "the guest is unlocked", func() bool {
 		var err error
@@ -306,7 +307,8 @@ func (n *shutdownNode) occupy(id model.VMID) (unlock func()) {
 	return unlock
 }
 
-// The guests of a node that has left are recovered unless its record says that it is rebooting.
+// HA recovers the guests of a node that has shut down cleanly, unless its shutdown announcement says that it is
+// rebooting.
 func TestAnnouncementStaysUntilNodeRegisters(t *testing.T) {
 	n := newShutdownNode(t)
 	key, live := model.HANodePrefix+"n7", model.LivePrefix+"n7"
@@ -347,7 +349,7 @@ func TestNewAnnouncementIsNotDeletedAsOld(t *testing.T) {
 	n := newShutdownNode(t)
 	key := model.HANodePrefix + "n1"
 	n.Put(key, string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeShutdown, BootID: "the boot before"})))
-	unlock := n.occupy(100)
+	unlock := n.lockGuest(100)
 	n.Store.SetQuorate(false)
 	var wg sync.WaitGroup
 	wg.Go(n.Member.Shutdown.RetractAnnouncement)
@@ -357,7 +359,7 @@ func TestNewAnnouncementIsNotDeletedAsOld(t *testing.T) {
 	wg.Wait()
 	want := string(state.MustJSON(ha.NodeMode{Shutdown: ha.NodeReboot, BootID: n.Agent.BootID}))
 	testutil.Eventually(t, "the node has announced its shutdown", func() bool { return n.Get(key) == want })
-	n.Member.Shutdown.RetractAnnouncement() // however late it comes
+	n.Member.Shutdown.RetractAnnouncement() // a late retraction must not delete the new announcement
 	if got := n.Get(key); got != want {
 		t.Errorf("node mode = %q, want %s", got, want)
 	}
@@ -399,7 +401,7 @@ func TestGoingDownReadsSystemdJobs(t *testing.T) {
 
 func TestCancelledShutdownIsUndoneOnce(t *testing.T) {
 	n := newShutdownNode(t)
-	unlock := n.occupy(100)
+	unlock := n.lockGuest(100)
 	e := n.Member.Shutdown
 	testutil.Must(t, e.ShutdownNode(t.Context(), true))
 	first := *e.UPID()
@@ -422,7 +424,7 @@ func TestCancelledShutdownIsUndoneOnce(t *testing.T) {
 // A node may be removed from the cluster while it is draining. No worker is left then to allow it to leave.
 func TestEndOfMembershipAbandonsDrain(t *testing.T) {
 	n := newShutdownNode(t)
-	defer n.occupy(100)()
+	defer n.lockGuest(100)()
 	testutil.Must(t, n.Member.Shutdown.ShutdownNode(t.Context(), false))
 	testutil.Eventually(t, "the shutdown is announced", func() bool { return n.Get(model.HANodePrefix+"n1") != "" })
 	n.Member.Cancel()

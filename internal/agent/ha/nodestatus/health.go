@@ -62,7 +62,8 @@ type HealthDeps struct {
 }
 
 // Health watches the storages and bridges that guests need, and publishes their faults in ha/health/<node> for the
-// manager. It also watches each guest's QEMU and guest agent for the worker.
+// manager. It also watches each guest's QEMU and guest agent for the worker. A storage or network that has failed on
+// this node is called lost, and such a fault a loss.
 type Health struct {
 	HealthDeps
 
@@ -162,9 +163,9 @@ func (h *Health) targets() (targets []health.Target, bridges []string, err error
 	return targets, bridges, nil
 }
 
-// publish updates the record. A storage whose probes have not confirmed that it works is reported at once, under Doubt.
-// A lost storage or network is reported only if reportLosses is set. A storage that is recorded as lost stays so until
-// its probes confirm it again.
+// publish updates the record. A storage whose probes have not confirmed that it works is reported at once, as
+// Unconfirmed. A lost storage or network is reported only if reportLosses is set. A storage that is recorded as lost
+// stays so until its probes confirm it again.
 func (h *Health) publish(ctx context.Context, reportLosses bool) {
 	key := model.HAHealthPrefix + h.Node
 	rec, err := storecache.Get[ha.NodeHealth](h.Cache.Snapshot(), key)

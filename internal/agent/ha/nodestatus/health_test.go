@@ -25,13 +25,13 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// setHealth sets the node's health. Lost storages are also in doubt.
-func setHealth(n *agenttest.Node, s health.State, doubts ...string) {
+// setHealth sets the node's health. Lost storages also count as unconfirmed.
+func setHealth(n *agenttest.Node, s health.State, unconfirmed ...string) {
 	for _, f := range s.Storages {
-		doubts = append(doubts, f.Name)
+		unconfirmed = append(unconfirmed, f.Name)
 	}
 	*n.Member.Health.State() = func() health.State { return s }
-	*n.Member.Health.Doubts() = func() []string { return doubts }
+	*n.Member.Health.Doubts() = func() []string { return unconfirmed }
 }
 
 func TestFaultIsPublishedOnceConfirmedAndClearedAtOnce(t *testing.T) {
@@ -174,8 +174,8 @@ func TestWorkerSeesGuestFaults(t *testing.T) {
 	}
 }
 
-// watched starts watching the guest's process as a new agent would, until stop is called.
-func watched(n *agenttest.Node, id model.VMID) (p *qemuvm.VM, stop func()) {
+// startWatching starts watching the guest's process as a new agent would, until stop is called.
+func startWatching(n *agenttest.Node, id model.VMID) (p *qemuvm.VM, stop func()) {
 	n.T.Helper()
 	q, err := qemu.Adopt(n.T.Context(), n.Paths.QEMURun(), id)
 	testutil.Must(n.T, err)
@@ -196,7 +196,7 @@ func TestGuestPanicSurvivesAgentRestartUntilReset(t *testing.T) {
 	q := vms.Start("n1")
 	testutil.Must(t, q.Listen(t.Context(), qemuvm.Of(n.Member.Processes.Get(100)).Spec().QMPSocket()))
 
-	p, stop := watched(n, 100)
+	p, stop := startWatching(n, 100)
 	hasFault := func(want corehealth.GuestFault) func() bool {
 		return func() bool { return p.Entry.Health().Fault == want }
 	}
@@ -205,7 +205,7 @@ func TestGuestPanicSurvivesAgentRestartUntilReset(t *testing.T) {
 		return hasFault(corehealth.FaultPanicked)()
 	})
 	stop()
-	p, stop = watched(n, 100)
+	p, stop = startWatching(n, 100)
 	testutil.Eventually(t, "the next agent knows about the panic", hasFault(corehealth.FaultPanicked))
 	testutil.Eventually(t, "the guest's reset is detected", func() bool {
 		q.Event("RESET", map[string]any{"guest": false, "reason": "host-qmp-system-reset"})

@@ -66,6 +66,7 @@ func TestNodePublishesStoppedGuests(t *testing.T) {
 func TestManagerUsesIdleRecords(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache}
+	// A liveness record holds a node's lease. Its epoch rises each time the node is fenced.
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b2","epoch":1}`)
 	n.Put(model.GuestConfigKey("n2", 201), "memory: 256\n")
 	n.Put(model.GuestConfigKey("n1", 101), "memory: 256\n")

@@ -50,7 +50,7 @@ func TestGuestPausedByIOErrorIsResumed(t *testing.T) {
 		return nil, nil
 	})
 	n.Put(model.IntentPrefix+"100", `{"vmid":100,"source":"n1","target":"n2"}`)
-	p, stop := watched(n, 100)
+	p, stop := startWatching(n, 100)
 	defer stop()
 	testutil.Eventually(t, "the guest is reported as halted", p.Halted.Load)
 	testutil.WantError(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})), model.ErrBusy,
@@ -96,7 +96,7 @@ func TestAGuestIsRestartedOnlyIfItsFailedDiskHasLostItsNFSLocks(t *testing.T) {
 					{"qdev": "/machine/peripheral/" + c.disk + "/virtio-backend", "io-status": c.status},
 				}, nil
 			})
-			_, stop := watched(n, 100)
+			_, stop := startWatching(n, 100)
 			defer stop()
 			resumed := func() bool { return slices.Contains(q.Commands(), "cont") }
 			testutil.Eventually(t, "the guest is restarted or resumed", func() bool {

@@ -220,6 +220,7 @@ func TestIncomingGuestKeepsItsUsage(t *testing.T) {
 func TestManagerSeesOnlyCurrentLoadsInDynamicMode(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Member.Manager.Liveness = agenttest.AllOnline{Cache: n.Member.Cache}
+	// A liveness record holds a node's lease. Its epoch rises each time the node is fenced.
 	n.Put(model.LivePrefix+"n1", `{"boot_id":"b1","epoch":1,"seq":60000000}`)
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b2","epoch":1,"seq":60000000}`)
 	n.Put(model.GuestConfigKey("n1", 101), "memory: 256\n")

@@ -35,7 +35,8 @@ type Deps struct {
 	View func() ha.View
 }
 
-// Service computes the verdicts. It is safe for concurrent use.
+// Service computes each HA resource's verdict (api.HAProtection): whether and where HA would recover it if its node
+// failed. A resource that would be recovered is called protected. Service is safe for concurrent use.
 type Service struct{ Deps }
 
 // New returns a new [Service]. It starts nothing.

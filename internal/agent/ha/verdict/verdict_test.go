@@ -52,8 +52,9 @@ func (c *cluster) create(file string) {
 	testutil.Must(c.T, os.WriteFile(path, make([]byte, 4096), 0o600))
 }
 
-// after returns the verdict that the cluster keeps, once some time has passed.
-func (c *cluster) after(d time.Duration) api.HAProtection {
+// verdictAfter advances the time by d and returns the guest's verdict: whether HA would recover it ("protected"), and
+// where.
+func (c *cluster) verdictAfter(d time.Duration) api.HAProtection {
 	c.T.Helper()
 	c.now = c.now.Add(d)
 	testutil.Must(c.T, c.Member.Verdicts.Round(c.T.Context(), c.now))
@@ -109,7 +110,7 @@ func TestVerdictListsOmittedDevicesOrWhyRecoveryWouldFail(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, tt.config)
 			before := c.Dump().Keys
-			got := c.after(0)
+			got := c.verdictAfter(0)
 			text := got.Reason + strings.Join(got.Without, "; ")
 			if got.Verdict != tt.verdict || !strings.Contains(text, tt.text) || (text == "") != (tt.text == "") {
 				t.Errorf("got %+v, want %s with %q", got, tt.verdict, tt.text)
@@ -127,7 +128,7 @@ func TestVerdictListsOmittedDevicesOrWhyRecoveryWouldFail(t *testing.T) {
 func TestGuestIsUnprotectedWithUnsupportedQEMU(t *testing.T) {
 	c := newCluster(t, disk)
 	c.Agent.Host.SetVersion("10.0.2", nil)
-	if got := c.after(0); got.Verdict != api.HAUnprotected || !strings.Contains(got.Reason, "to Debian 13") {
+	if got := c.verdictAfter(0); got.Verdict != api.HAUnprotected || !strings.Contains(got.Reason, "to Debian 13") {
 		t.Errorf("got %+v", got)
 	}
 }
@@ -154,25 +155,25 @@ func (c *cluster) allAgree(want api.HAProtection) {
 
 func TestVerdictTracksMissingAndRestoredFilesWithinAMinute(t *testing.T) {
 	c := newCluster(t, "ide2: nas:iso/x.iso,media=cdrom\n"+disk)
-	c.after(0)
+	c.verdictAfter(0)
 	testutil.Must(t, os.Remove(filepath.Join(c.nas, "template/iso/x.iso")))
-	if got := c.after(45 * time.Second); got.Verdict != api.HAProtected || len(got.Without) != 1 {
+	if got := c.verdictAfter(45 * time.Second); got.Verdict != api.HAProtected || len(got.Without) != 1 {
 		t.Errorf("without the CD image: %+v", got)
 	}
 	testutil.Must(t, os.Remove(filepath.Join(c.nas, "images/100/vm-100-disk-0.raw")))
-	if got := c.after(45 * time.Second); got.Verdict != api.HAUnprotected {
+	if got := c.verdictAfter(45 * time.Second); got.Verdict != api.HAUnprotected {
 		t.Errorf("without the disk: %+v", got)
 	}
 	c.create("images/100/vm-100-disk-0.raw")
 	c.create("template/iso/x.iso")
-	if got := c.after(5 * time.Second); got.Verdict != api.HAProtected || got.Without != nil {
+	if got := c.verdictAfter(5 * time.Second); got.Verdict != api.HAProtected || got.Without != nil {
 		t.Errorf("with both: %+v", got)
 	}
 }
 
 func TestFreshCheckRerunsStartChecksAndListsUncheckedNodes(t *testing.T) {
 	c := newCluster(t, disk)
-	c.after(0)
+	c.verdictAfter(0)
 	testutil.Must(t, os.Remove(filepath.Join(c.nas, "images/100/vm-100-disk-0.raw")))
 	var wg sync.WaitGroup
 	t.Cleanup(wg.Wait)
@@ -186,11 +187,11 @@ func TestFreshCheckRerunsStartChecksAndListsUncheckedNodes(t *testing.T) {
 func TestRecoveryTargetIsANodeThatCanStartTheGuest(t *testing.T) {
 	c := newCluster(t, "net0: virtio,bridge=nosuchbr\n"+disk)
 	c.Delete(model.HARequestPrefix + "n3")
-	if got := c.after(0); got.To != "n3" {
+	if got := c.verdictAfter(0); got.To != "n3" {
 		t.Errorf("%+v", got)
 	}
 	c.Put(model.HAStartablePrefix+"n3", `{"boot_id":"an earlier one","guests":{"100":{"error":"no"}}}`)
-	if got := c.after(0); got.To != "n3" {
+	if got := c.verdictAfter(0); got.To != "n3" {
 		t.Errorf("with a refusal of an earlier boot: %+v", got)
 	}
 }
@@ -202,9 +203,10 @@ func TestTheVerdictCoversQuorumAndTheStateOfTheResource(t *testing.T) {
 			string(state.MustJSON(ha.Status{State: ha.StatusError, Node: "n2", Reason: "boom"})),
 			api.HADown, "boom",
 		},
-		"stopped":   {state.HAResourcesKey, "vm: 100\n\tstate stopped\n", api.HAInactive, "(stopped)"},
-		"ignored":   {state.HAResourcesKey, "vm: 100\n\tstate ignored\n", api.HAInactive, "ignored"},
-		"disarmed":  {model.HARequestPrefix + "n2", `{"disarm":"freeze"}`, api.HAUnprotected, "disarmed"},
+		"stopped":  {state.HAResourcesKey, "vm: 100\n\tstate stopped\n", api.HAInactive, "(stopped)"},
+		"ignored":  {state.HAResourcesKey, "vm: 100\n\tstate ignored\n", api.HAInactive, "ignored"},
+		"disarmed": {model.HARequestPrefix + "n2", `{"disarm":"freeze"}`, api.HAUnprotected, "disarmed"},
+		// No node has registered the guest with its guard (its self-fencing daemon).
 		"unguarded": {model.ProtectedPrefix + "100", `{"node":""}`, api.HAUnprotected, "not guarded"},
 		"no quorum": {
 			model.LivePrefix + "n3", `{"boot_id":"b-n3","epoch":2,"fenced":true}`, api.HAUnprotected, "no quorum",
@@ -217,7 +219,7 @@ func TestTheVerdictCoversQuorumAndTheStateOfTheResource(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, disk)
 			c.Put(tt.key, tt.value)
-			if got := c.after(0); got.Verdict != tt.verdict || !strings.Contains(got.Reason, tt.reason) {
+			if got := c.verdictAfter(0); got.Verdict != tt.verdict || !strings.Contains(got.Reason, tt.reason) {
 				t.Errorf("got %+v, want %s with %q", got, tt.verdict, tt.reason)
 			}
 		})

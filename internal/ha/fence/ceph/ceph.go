@@ -190,6 +190,7 @@ func (b *Blocklist) checkClientAddresses(ctx context.Context, addresses []netip.
 // removal and prevents it by returning an error. This is needed because an entry has no owner: one from a later fencing
 // has the same name.
 func (b *Blocklist) Release(ctx context.Context, dead fence.Dead, precheck func(context.Context) error) error {
+	// Fencing raises a node's epoch (its fencing counter), so 0 cannot be that of a fenced node.
 	if dead.Node != b.cfg.Node || dead.Epoch == 0 {
 		return fmt.Errorf("release %s: its guests are not confirmed to be stopped", b.cfg.Node)
 	}

@@ -136,6 +136,7 @@ func TestReleaseRemovesOnlyOwnEntriesAfterGuestsAreDead(t *testing.T) {
 	c.Block("10.77.0.12", ceph.Expiry) // another node
 	c.Block("10.77.0.11:0/77", 3600)   // Ceph's own
 	before := c.Blocked()
+	// Each names another node, or lacks the epoch (fencing counter) with which the node registered again.
 	for _, dead := range []fence.Dead{{}, {Node: "n1"}, {Node: "n2", Epoch: 3}} {
 		if err := b.Release(t.Context(), dead, allow); err == nil || !cmp.Equal(before, c.Blocked()) {
 			t.Errorf("%+v: %v", dead, err)

@@ -13,21 +13,21 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// scripted is a BMC that responds to each datagram with what respond returns; nil is a timeout.
-type scripted struct {
+// scriptedBMC is a BMC that responds to each datagram with what respond returns; nil is a timeout.
+type scriptedBMC struct {
 	net.Conn
 	respond func(request []byte) []byte
 	next    []byte
 }
 
-func (*scripted) SetReadDeadline(time.Time) error { return nil }
+func (*scriptedBMC) SetReadDeadline(time.Time) error { return nil }
 
-func (s *scripted) Write(p []byte) (int, error) {
+func (s *scriptedBMC) Write(p []byte) (int, error) {
 	s.next = s.respond(p)
 	return len(p), nil
 }
 
-func (s *scripted) Read(p []byte) (int, error) {
+func (s *scriptedBMC) Read(p []byte) (int, error) {
 	if s.next == nil {
 		return 0, os.ErrDeadlineExceeded
 	}
@@ -86,7 +86,7 @@ func FuzzHandshake(f *testing.F) {
 	f.Fuzz(func(t *testing.T, first, second, third []byte, prove bool) {
 		s, _ := established(t)
 		payloads := map[byte][]byte{payloadOpenRequest: first, payloadRAKP1: second, payloadRAKP3: third}
-		s.conn = &scripted{respond: func(request []byte) []byte {
+		s.conn = &scriptedBMC{respond: func(request []byte) []byte {
 			d, _ := parseDatagram(request)
 			p := slices.Clone(payloads[d.kind])
 			copy(p, d.payload[:1])
@@ -118,7 +118,7 @@ func FuzzResponse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		receiving := func(message []byte) *session {
 			console, bmc := established(t)
-			console.conn = &scripted{respond: func([]byte) []byte { return bmc.seal(message) }}
+			console.conn = &scriptedBMC{respond: func([]byte) []byte { return bmc.seal(message) }}
 			return console
 		}
 		testutil.Bounded(t, len(b), func() {

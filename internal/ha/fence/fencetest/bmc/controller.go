@@ -1,5 +1,5 @@
-// Package bmc simulates a BMC with injectable faults, and serves it over Redfish. The lab gives one to each node, and
-// internal/ha/fence tests its drivers against it.
+// Package bmc simulates a BMC with injectable faults, and serves it over Redfish. The lab (Sauh's simulated cluster)
+// gives one to each node, and internal/ha/fence tests its drivers against it.
 //
 // It is not production code: it trusts anyone with the password and keeps no state across restarts. Invariant: an
 // accepted command is carried out even if the client disconnects. Start reading at [Controller], which is independent

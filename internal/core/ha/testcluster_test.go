@@ -14,14 +14,14 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// A stage is a simulated cluster in which everything succeeds unless a test makes it fail. Each node has a manager and
-// a worker, and transactions, starts and moves complete at once. It runs scenarios of many minutes and logs what
+// testCluster is a simulated cluster in which everything succeeds unless a test makes it fail. Each node has a manager
+// and a worker, and transactions, starts and moves complete at once. It runs scenarios of many minutes and logs what
 // happens to the guests.
-type stage struct {
+type testCluster struct {
 	t     *testing.T
 	store *memory
 	now   time.Duration
-	nodes []*actor
+	nodes []*testNode
 	// The configuration.
 	resources map[model.VMID]pveconf.HAState
 	config    map[model.VMID]ha.Resource
@@ -36,8 +36,8 @@ type stage struct {
 	log  []string    // starts, stops, moves
 }
 
-// actor is a node of a stage.
-type actor struct {
+// testNode is a node of a testCluster.
+type testNode struct {
 	name       string
 	up         bool // power and network
 	renewed    time.Duration
@@ -50,14 +50,14 @@ type actor struct {
 	shutting   bool
 }
 
-func newStage(t *testing.T, nodes ...string) *stage {
-	s := &stage{
+func newTestCluster(t *testing.T, nodes ...string) *testCluster {
+	s := &testCluster{
 		t: t, store: newMemory(), resources: map[model.VMID]pveconf.HAState{}, config: map[model.VMID]ha.Resource{},
 		guests: map[model.VMID]ha.Guest{}, fail: func(string, ha.Action) string { return "" },
 	}
 	for _, name := range nodes {
 		s.store.set(model.NodePrefix+name, model.Node{Name: name})
-		s.nodes = append(s.nodes, &actor{
+		s.nodes = append(s.nodes, &testNode{
 			name: name, member: ha.Member{
 				Name: name, MemoryMiB: 16384, CPUs: 8, Storages: []string{"nas"}, Why: "lease is being renewed",
 			},
@@ -67,13 +67,13 @@ func newStage(t *testing.T, nodes ...string) *stage {
 	return s
 }
 
-func (s *stage) actor(name string) *actor {
-	return s.nodes[slices.IndexFunc(s.nodes, func(a *actor) bool { return a.name == name })]
+func (s *testCluster) node(name string) *testNode {
+	return s.nodes[slices.IndexFunc(s.nodes, func(a *testNode) bool { return a.name == name })]
 }
 
 // boot registers a node with a new boot ID.
-func (s *stage) boot(name string) {
-	a := s.actor(name)
+func (s *testCluster) boot(name string) {
+	a := s.node(name)
 	a.up, a.renewed, a.shutting = true, s.now, false
 	a.running, a.faults, a.agentReady = map[model.VMID]bool{}, map[model.VMID]ha.GuestFault{}, map[model.VMID]bool{}
 	a.manager, a.worker = ha.New(name, ha.DefaultParams()), ha.NewWorker(name, ha.DefaultParams())
@@ -83,21 +83,21 @@ func (s *stage) boot(name string) {
 }
 
 // die powers a node off.
-func (s *stage) die(name string) {
-	a := s.actor(name)
+func (s *testCluster) die(name string) {
+	a := s.node(name)
 	a.up = false
 	clear(a.running)
 }
 
 // shutDown begins a node's graceful shutdown, which completes when its worker allows it.
-func (s *stage) shutDown(name string, how ha.ShutdownKind) {
+func (s *testCluster) shutDown(name string, how ha.ShutdownKind) {
 	live := s.store.kv[model.LivePrefix+name].value.(model.Live)
 	s.store.set(model.HANodePrefix+name, ha.NodeMode{Shutdown: how, BootID: live.BootID})
-	s.actor(name).shutting = true
+	s.node(name).shutting = true
 }
 
 // guest adds an HA resource of 1 GiB on nas, with one restart and one relocation.
-func (s *stage) guest(id model.VMID, node string, state pveconf.HAState) {
+func (s *testCluster) guest(id model.VMID, node string, state pveconf.HAState) {
 	s.resources[id] = state
 	s.config[id] = ha.Resource{MaxRestart: 1, MaxRelocate: 1}
 	s.guests[id] = ha.Guest{VMID: id, MemoryMiB: 1024, CPUs: 1, Storages: []string{"nas"}}
@@ -105,20 +105,20 @@ func (s *stage) guest(id model.VMID, node string, state pveconf.HAState) {
 }
 
 // command writes a user's command.
-func (s *stage) command(id model.VMID, c ha.Command) {
+func (s *testCluster) command(id model.VMID, c ha.Command) {
 	s.store.set(model.HACommandPrefix+s.sid(id), c)
 	s.store.revision++
 }
 
-func (s *stage) sid(id model.VMID) string { g := s.guests[id]; return g.SID() }
+func (s *testCluster) sid(id model.VMID) string { g := s.guests[id]; return g.SID() }
 
-func (s *stage) status(id model.VMID) ha.Status {
+func (s *testCluster) status(id model.VMID) ha.Status {
 	st, _ := s.store.kv[model.HAStatusPrefix+s.sid(id)].value.(ha.Status)
 	return st
 }
 
 // run advances time. The store's revision rises at least once, as it does when a configuration file is written.
-func (s *stage) run(d time.Duration) {
+func (s *testCluster) run(d time.Duration) {
 	s.t.Helper()
 	s.store.revision++
 	s.store.history = append(s.store.history, s.store.kv)
@@ -133,7 +133,7 @@ func (s *stage) run(d time.Duration) {
 }
 
 // converge steps all state machines until none issues an action.
-func (s *stage) converge() {
+func (s *testCluster) converge() {
 	s.t.Helper()
 	for range 200 {
 		before := s.store.revision
@@ -150,7 +150,7 @@ func (s *stage) converge() {
 	s.t.Fatalf("at %s: the cluster does not converge: %v", s.now, s.log[max(0, len(s.log)-20):])
 }
 
-func (s *stage) feed(a *actor) (busy bool) {
+func (s *testCluster) feed(a *testNode) (busy bool) {
 	var actions []ha.Action
 	a.manager, actions = a.manager.Step(s.now, s.view(a))
 	for len(actions) > 0 {
@@ -182,7 +182,7 @@ func (s *stage) feed(a *actor) (busy bool) {
 	return busy
 }
 
-func (s *stage) leave(a *actor) {
+func (s *testCluster) leave(a *testNode) {
 	live := s.store.kv[model.LivePrefix+a.name].value.(model.Live)
 	live.CleanShutdown = true
 	s.store.set(model.LivePrefix+a.name, live)
@@ -190,10 +190,12 @@ func (s *stage) leave(a *actor) {
 	s.logf("%s left", a.name)
 }
 
-func (s *stage) logf(format string, args ...any) { s.log = append(s.log, fmt.Sprintf(format, args...)) }
+func (s *testCluster) logf(format string, args ...any) {
+	s.log = append(s.log, fmt.Sprintf(format, args...))
+}
 
 // answer executes an action and returns its result.
-func (s *stage) answer(a *actor, act ha.Action) ha.Event {
+func (s *testCluster) answer(a *testNode, act ha.Action) ha.Event {
 	if why := s.fail(a.name, act); why != "" {
 		s.logf("%s on %s failed", line(act), a.name)
 		return ha.ActionFailed{Action: act, Kind: s.kind, Reason: why}
@@ -208,7 +210,7 @@ func (s *stage) answer(a *actor, act ha.Action) ha.Event {
 	return ha.ActionDone{Action: act, Revision: rev}
 }
 
-func (s *stage) do(a *actor, act ha.Action) (int64, bool) {
+func (s *testCluster) do(a *testNode, act ha.Action) (int64, bool) {
 	switch x := act.(type) {
 	case ha.Start:
 		s.start(a, x.VMID)
@@ -237,7 +239,7 @@ func (s *stage) do(a *actor, act ha.Action) (int64, bool) {
 	return rev, rev != 0
 }
 
-func (s *stage) start(a *actor, id model.VMID) {
+func (s *testCluster) start(a *testNode, id model.VMID) {
 	for _, o := range s.nodes {
 		if o.running[id] && o != a {
 			s.t.Fatalf("at %s: %s starts on %s and runs on %s", s.now, s.sid(id), a.name, o.name)
@@ -248,7 +250,7 @@ func (s *stage) start(a *actor, id model.VMID) {
 }
 
 // txn commits an action's transaction. A whole migration is one transaction here.
-func (s *stage) txn(a *actor, act ha.Action) int64 {
+func (s *testCluster) txn(a *testNode, act ha.Action) int64 {
 	switch x := act.(type) {
 	case ha.TakeManager:
 		return s.store.txn(x.Compares(), write{model.ManagerKey, x.Manager})
@@ -276,7 +278,7 @@ func (s *stage) txn(a *actor, act ha.Action) int64 {
 		return s.rename(x.Compares(), x.VMID, x.From, x.To, x.Protected)
 	case ha.Migrate:
 		delete(a.running, x.VMID)
-		s.actor(x.Target).running[x.VMID] = true
+		s.node(x.Target).running[x.VMID] = true
 		from := s.key(a.name, x.VMID)
 		prot := model.ProtectedPrefix + x.VMID.String()
 		return s.rename([]ha.Compare{{Key: from, Revision: s.store.kv[from].revision}, {Key: s.key(x.Target, x.VMID)}, {
@@ -288,7 +290,7 @@ func (s *stage) txn(a *actor, act ha.Action) int64 {
 	return 0
 }
 
-func (s *stage) rename(c []ha.Compare, id model.VMID, from, to string, protected bool) int64 {
+func (s *testCluster) rename(c []ha.Compare, id model.VMID, from, to string, protected bool) int64 {
 	w := []write{{s.key(from, id), nil}, {s.key(to, id), "conf"}}
 	if protected {
 		w = append(w, write{model.ProtectedPrefix + id.String(), model.Protected{Node: to}})
@@ -300,13 +302,13 @@ func (s *stage) rename(c []ha.Compare, id model.VMID, from, to string, protected
 	return rev
 }
 
-func at[T any](s *stage, key string) T {
+func at[T any](s *testCluster, key string) T {
 	v, _ := s.store.kv[key].value.(T)
 	return v
 }
 
 // records returns the records that both machines see.
-func (s *stage) records() (
+func (s *testCluster) records() (
 	prot map[model.VMID]ha.Protected, st map[model.VMID]ha.StatusRecord, cmds map[model.VMID]ha.CommandRecord,
 	guests []ha.Guest,
 ) {
@@ -332,7 +334,7 @@ func (s *stage) records() (
 	return prot, st, cmds, guests
 }
 
-func (s *stage) quorate() bool {
+func (s *testCluster) quorate() bool {
 	up := 0
 	for _, a := range s.nodes {
 		if a.up {
@@ -342,9 +344,9 @@ func (s *stage) quorate() bool {
 	return up > len(s.nodes)/2
 }
 
-func (s *stage) unix() int64 { return int64(1_000_000 + s.now/time.Second) }
+func (s *testCluster) unix() int64 { return int64(1_000_000 + s.now/time.Second) }
 
-func (s *stage) view(self *actor) ha.View {
+func (s *testCluster) view(self *testNode) ha.View {
 	v := ha.View{
 		Revision: s.store.revision, Quorate: s.quorate(), LeaseValid: true,
 		Manager:         at[model.Manager](s, model.ManagerKey),
@@ -380,7 +382,7 @@ func (s *stage) view(self *actor) ha.View {
 	return v
 }
 
-func (s *stage) local(a *actor) ha.LocalView {
+func (s *testCluster) local(a *testNode) ha.LocalView {
 	v := ha.LocalView{
 		Revision: s.store.revision, Quorate: s.quorate(), LeaseValid: true, Resources: maps.Clone(s.resources),
 		Intents: map[model.VMID]ha.Intent{},
@@ -408,6 +410,7 @@ func (s *stage) local(a *actor) ha.LocalView {
 	}
 	for id := range a.running {
 		v.Processes[id] = ha.Process{
+			// The guard (the self-fencing daemon) has the guest whenever its protection record names this node.
 			Guarded: v.Protected[id].Node == a.name, Fault: a.faults[id], AgentReady: a.agentReady[id],
 		}
 	}
@@ -415,7 +418,7 @@ func (s *stage) local(a *actor) ha.LocalView {
 }
 
 // wantGuests compares each guest's node, status and process, as in "vm:100 n1 started running".
-func (s *stage) wantGuests(want ...string) {
+func (s *testCluster) wantGuests(want ...string) {
 	s.t.Helper()
 	var got []string
 	for _, id := range slices.Sorted(maps.Keys(s.guests)) {
@@ -437,7 +440,7 @@ func (s *stage) wantGuests(want ...string) {
 	}
 }
 
-func (s *stage) reasons() []string {
+func (s *testCluster) reasons() []string {
 	var out []string
 	for _, id := range slices.Sorted(maps.Keys(s.guests)) {
 		out = append(out, s.sid(id)+": "+s.status(id).Reason)
@@ -446,7 +449,7 @@ func (s *stage) reasons() []string {
 }
 
 // wantLog compares the log since the last call.
-func (s *stage) wantLog(want ...string) {
+func (s *testCluster) wantLog(want ...string) {
 	s.t.Helper()
 	if !slices.Equal(s.log, want) {
 		s.t.Fatalf("at %s:\n got %q\nwant %q\n%v", s.now, s.log, want, s.reasons())
