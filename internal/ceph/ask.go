@@ -41,7 +41,7 @@ func Ask(ctx context.Context, conf string, command ...string) ([]byte, error) {
 	if errors.Is(err, context.DeadlineExceeded) {
 		return nil, &slowError{sys.TimeoutError{Program: "ceph", Waited: time.Since(began)}}
 	}
-	return output, explain(err)
+	return output, userError(err)
 }
 
 // slowError is an ErrUnresponsive for a command that was killed before it gave up, so the monitors may well be running.
@@ -56,8 +56,8 @@ func (e *slowError) Unwrap() error { return ErrUnresponsive }
 // errorPrefix matches the error message of `ceph`.
 var errorPrefix = regexp.MustCompile(`(?s)Error (E[A-Z]+):(.*)`)
 
-// explain converts a failure of `ceph` to a user-facing error; nil stays nil.
-func explain(err error) error {
+// userError converts a failure of `ceph` to a user-facing error; nil stays nil.
+func userError(err error) error {
 	if err == nil {
 		return nil
 	}

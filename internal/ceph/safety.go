@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// safetyTimeout bounds a safety check. The manager answers those for OSDs, and without one Ceph would wait forever.
+// safetyTimeout bounds a safety check. Ceph's manager answers the checks for OSDs, and without a manager the command
+// would wait forever.
 const safetyTimeout = 10 * time.Second
 
 // CheckSafety asks Ceph whether daemons of a kind ("osd", "mon" or "mds") can be stopped or destroyed together; action

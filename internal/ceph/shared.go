@@ -15,7 +15,7 @@ type Shared struct {
 	FSID            string
 	Public, Private netip.Prefix // the networks for clients, and for replication between OSDs
 	Size, MinSize   int          // replicas of a new pool, and the minimum for writes
-	// Small limits the memory of managers and OSDs, for labs and machines with less than 16 GiB.
+	// Small limits the memory of managers and OSDs, for simulated clusters and machines with less than 16 GiB.
 	Small bool
 }
 

@@ -54,7 +54,7 @@ func TestOnlySmallClustersLimitMemory(t *testing.T) {
 
 func TestForeignConfigurationIsDetected(t *testing.T) {
 	if !IsShared(SetMons(shared(true), []string{"10.0.2.1"})) || IsShared([]byte("[global]\nfsid = x\n")) {
-		t.Error("IsShared does not tell a shared configuration from a foreign one")
+		t.Error("IsShared does not distinguish a shared configuration from a foreign one")
 	}
 }
 
@@ -73,12 +73,12 @@ func TestCephErrorsAreExplained(t *testing.T) {
 		"ceph status: exit status 9: what nobody has seen": "ceph status: " +
 			"exit status 9: what nobody has seen",
 	} {
-		if got := explain(errors.New(text)); got.Error() != want {
+		if got := userError(errors.New(text)); got.Error() != want {
 			t.Errorf("%q gives %q, want %q", text, got, want)
 		}
 	}
-	if explain(nil) != nil || !errors.Is(explain(context.DeadlineExceeded), ErrUnresponsive) ||
-		!strings.Contains(explain(sys.ErrNoProgram).Error(), "sauh ceph install") {
+	if userError(nil) != nil || !errors.Is(userError(context.DeadlineExceeded), ErrUnresponsive) ||
+		!strings.Contains(userError(sys.ErrNoProgram).Error(), "sauh ceph install") {
 		t.Error("invalid output is parsed wrongly")
 	}
 }

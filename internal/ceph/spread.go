@@ -11,13 +11,13 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Share counts the objects that an OSD stores of a set, such as a disk.
+// Share is one OSD's part of a set of RADOS objects, such as those of a disk.
 type Share struct {
 	OSD    int    `json:"osd"`
 	Host   string `json:"host"`
 	Rack   string `json:"rack,omitempty"`
 	Copies int    `json:"copies"` // object replicas
-	First  int    `json:"first"`  // objects for which it is the primary OSD, which clients access
+	First  int    `json:"first"`  // objects for which it is the primary OSD, the one that clients access
 }
 
 // PGs lists the acting OSDs of each placement group of a pool, with the primary first.

@@ -1,7 +1,7 @@
 // Package cephtest gives tests a real Ceph cluster on this machine, on loopback addresses and in a temporary directory.
 //
 // It bootstraps clusters without systemd, cephadm or ceph-volume. The commands are pure functions of a [Cluster], and a
-// thin [Runner] executes them on this machine or in the namespaces of lab nodes.
+// thin [Runner] executes them on this machine or in the namespaces of a simulated cluster's nodes.
 //
 // Invariants: all files of a node are in its directory, and /etc/ceph and /var/lib/ceph are never accessed, so many
 // nodes and clusters fit on one machine. A [Lazy] leaves nothing behind, even if the test is killed: the daemons die
@@ -120,7 +120,7 @@ func (l *Lazy) Stop() {
 // reaper is a shell that removes a directory when this process exits for any reason, which closes the shell's pipe.
 type reaper struct {
 	shell *os.Process
-	held  *os.File
+	pipe  *os.File
 }
 
 func newReaper(dir string) (*reaper, error) {
@@ -135,6 +135,6 @@ func newReaper(dir string) (*reaper, error) {
 }
 
 func (r *reaper) done() {
-	_ = r.held.Close()
+	_ = r.pipe.Close()
 	_, _ = r.shell.Wait()
 }

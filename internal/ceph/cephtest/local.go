@@ -9,7 +9,7 @@ import (
 
 type localProcess struct {
 	process *os.Process
-	ended   chan struct{}
+	exited  chan struct{}
 }
 
 // Start implements Host. The process dies with this one, however that ends.
@@ -29,7 +29,7 @@ func (Local) Start(log string, argv ...string) (Process, error) {
 		Sys: &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL},
 	}
 	started := make(chan error)
-	p := &localProcess{ended: make(chan struct{})}
+	p := &localProcess{exited: make(chan struct{})}
 	go func() {
 		// The kernel sends Pdeathsig when the parent thread exits, so this thread waits for the process.
 		runtime.LockOSThread()
@@ -39,7 +39,7 @@ func (Local) Start(log string, argv ...string) (Process, error) {
 		if err == nil {
 			_, _ = p.process.Wait() // its log has the reason
 		}
-		close(p.ended)
+		close(p.exited)
 	}()
 	if err := <-started; err != nil {
 		return nil, fmt.Errorf("start %s: %w", argv[0], err)
@@ -50,5 +50,5 @@ func (Local) Start(log string, argv ...string) (Process, error) {
 // Kill implements Process.
 func (p *localProcess) Kill() {
 	_ = p.process.Kill() // an error means that it has exited
-	<-p.ended
+	<-p.exited
 }

@@ -17,7 +17,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// stopMarker is the file that keeps a daemon stopped, also across restarts of the agent and the node.
+// stopMarker returns the path of the file that keeps a daemon stopped, also across restarts of the node and of its
+// agent (Sauh's per-node daemon).
 func (k *Supervisor) stopMarker(d Daemon) string {
 	return filepath.Join(k.recordDir, "stopped-"+d.Name())
 }
@@ -86,8 +87,8 @@ func (k *Supervisor) Stop(ctx context.Context, service string, force bool, logf 
 // downTimeout is longer than Ceph takes to notice a stopped daemon, even with its default timings.
 const downTimeout = 45 * time.Second
 
-// awaitDown waits until Ceph no longer counts on a stopped daemon, and reports whether that happened in time. Until
-// then, Ceph would confirm that the next daemon is safe to stop.
+// awaitDown waits until Ceph has noticed that a daemon is stopped, and reports whether that happened in time. Until
+// then, Ceph would wrongly confirm that the next daemon is safe to stop.
 func (k *Supervisor) awaitDown(ctx context.Context, d Daemon) bool {
 	ctx, cancel := context.WithTimeout(ctx, downTimeout)
 	defer cancel()

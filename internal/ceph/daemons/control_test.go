@@ -35,7 +35,7 @@ func TestAStoppedDaemonStaysStoppedUntilItIsStarted(t *testing.T) {
 	osd := Daemon{"osd", "1"}
 	testutil.Must(t, k.Stop(t.Context(), "osd.1", false, t.Logf))
 
-	next, _ := newSupervisor(t) // the agent after a restart
+	next, _ := newSupervisor(t) // the supervisor after Sauh has restarted
 	next.service, next.recordDir, next.ask = f, k.recordDir, k.ask
 	next.Ensure(t.Context())
 	testutil.Must(t, next.Restart(t.Context(), "", t.Logf))
@@ -49,7 +49,7 @@ func TestAStoppedDaemonStaysStoppedUntilItIsStarted(t *testing.T) {
 
 	testutil.Must(t, next.Start(t.Context(), "osd", t.Logf))
 	if !f.running(t.Context(), osd) || next.hasStopMarker(osd) || len(f.started) != 4 {
-		t.Errorf("after the start: running %v, started %v", f.runs, f.started)
+		t.Errorf("after the start: running %v, started %v", f.active, f.started)
 	}
 }
 
@@ -61,12 +61,12 @@ func TestUnforcedStopRequiresCephOkToStop(t *testing.T) {
 	} {
 		k, f := runningNode(t, refused, reply)
 		err := k.Stop(t.Context(), "ceph.target", false, t.Logf)
-		if err == nil || !strings.Contains(err.Error(), reply.Error()) || len(f.runs) != 4 {
-			t.Errorf("%v: got %v, running %v", reply, err, f.runs)
+		if err == nil || !strings.Contains(err.Error(), reply.Error()) || len(f.active) != 4 {
+			t.Errorf("%v: got %v, running %v", reply, err, f.active)
 		}
 		testutil.Must(t, k.Stop(t.Context(), "ceph.target", true, t.Logf))
-		if len(f.runs) != 0 {
-			t.Errorf("%v: running after a forced stop: %v", reply, f.runs)
+		if len(f.active) != 0 {
+			t.Errorf("%v: running after a forced stop: %v", reply, f.active)
 		}
 	}
 }
@@ -81,7 +81,7 @@ func TestAnUnknownServiceListsTheNodesDaemons(t *testing.T) {
 
 func TestAnOSDWithRequiredDataIsDestroyedOnlyByForce(t *testing.T) {
 	k, _ := newSupervisor(t)
-	d, file := anOSD(t, k, "2", "u2")
+	d, file := addOSD(t, k, "2", "u2")
 	k.ask = func(_ context.Context, command ...string) ([]byte, error) {
 		if strings.Join(command, " ") == "osd safe-to-destroy 2 --format plain" { // with JSON, Ceph reports no error
 			return nil, &ceph.Refusal{Reason: "32 pgs currently mapped"}
@@ -136,8 +136,8 @@ func TestANewMonitorDoesNotInheritAnOldClusterLog(t *testing.T) {
 
 func TestADaemonThatCouldNotBeStoppedIsStillSupervised(t *testing.T) {
 	k, f := runningNode(t, "", nil)
-	f.stuck = errors.New("it does not exit")
-	if err := k.Stop(t.Context(), "osd.1", true, t.Logf); !errors.Is(err, f.stuck) ||
+	f.stopErr = errors.New("it does not exit")
+	if err := k.Stop(t.Context(), "osd.1", true, t.Logf); !errors.Is(err, f.stopErr) ||
 		k.hasStopMarker(Daemon{"osd", "1"}) {
 		t.Errorf("got %v, marked as stopped: %v", err, k.hasStopMarker(Daemon{"osd", "1"}))
 	}

@@ -43,7 +43,7 @@ func (k *Supervisor) postCrash(ctx context.Context, lib *os.Root, dir string) er
 		if err != nil {
 			return err
 		}
-		defer func() { _ = os.Remove(file.Name()) }() // a small file at worst
+		defer func() { _ = os.Remove(file.Name()) }() // a failure only leaves a small file behind
 		_, err = file.Write(report)
 		if err := errors.Join(err, file.Close()); err != nil {
 			return err

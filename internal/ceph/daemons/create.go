@@ -57,7 +57,7 @@ func (k *Supervisor) makeMon(ctx context.Context, d Daemon, m Mon) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.RemoveAll(tmp) }() // two small files at worst
+	defer func() { _ = os.RemoveAll(tmp) }() // a failure only leaves two small files behind
 	keyring, monmap := filepath.Join(tmp, "keyring"), filepath.Join(tmp, "monmap")
 	if err := errors.Join(os.WriteFile(keyring, m.Keyring, 0o600), chownToCeph(keyring), chownToCeph(tmp)); err != nil {
 		return err
@@ -339,7 +339,7 @@ func (k *Supervisor) osdAt(path string) (d Daemon, ok bool) {
 func (k *Supervisor) rollBackPartialOSDs(ctx context.Context) error {
 	for _, d := range k.listPartial() {
 		if d.Kind != "osd" {
-			continue // the next attempt has the same name and cleans up
+			continue // the next attempt to create it uses the same name and cleans up
 		}
 		if err := k.rollBackOSD(ctx, d); err != nil {
 			return fmt.Errorf("clean up partially created %s: %w", d.Name(), err)

@@ -165,7 +165,7 @@ func (k *Supervisor) list(prefix string) []Daemon {
 // restartDelay is the minimum time between two starts of a daemon.
 const restartDelay = 5 * time.Second
 
-// Ensure starts the daemons that should run and do not, except for those that have a [Hold].
+// Ensure starts the daemons that should be running but are not, except for those with a reason to stay down (a [Hold]).
 func (k *Supervisor) Ensure(ctx context.Context) {
 	for _, d := range k.List() {
 		k.ensure(ctx, d)
@@ -210,7 +210,7 @@ func (k *Supervisor) launch(ctx context.Context, d Daemon) error {
 	return k.service.start(ctx, d)
 }
 
-// crashError tells the administrator what to do about a daemon that has the hold [Crashed].
+// crashError tells the administrator what to do about a daemon that stays down as [Crashed].
 func (k *Supervisor) crashError(d Daemon) error {
 	check := "`journalctl -u " + d.unit() + "`"
 	if d.Kind == "osd" {
@@ -220,8 +220,8 @@ func (k *Supervisor) crashError(d Daemon) error {
 		"`sauh ceph start %[1]s --node %[3]s`", d.Name(), check, k.node)
 }
 
-// beginCreate claims d's directory. It removes the leftovers of an earlier attempt, which d's partial record
-// identifies.
+// beginCreate claims d's directory. If a record marks d as partially created, it first removes the leftovers of that
+// attempt.
 func (k *Supervisor) beginCreate(d Daemon) error {
 	if slices.Contains(k.List(), d) {
 		return fmt.Errorf("node %s already has %s", k.node, d.Name())

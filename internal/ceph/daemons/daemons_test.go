@@ -18,13 +18,13 @@ import (
 
 // fakeService runs nothing, and records what should run.
 type fakeService struct {
-	runs    []Daemon
-	started []string
-	broken  error
-	stuck   error
+	active   []Daemon
+	started  []string
+	startErr error
+	stopErr  error
 }
 
-func (f *fakeService) running(_ context.Context, d Daemon) bool { return slices.Contains(f.runs, d) }
+func (f *fakeService) running(_ context.Context, d Daemon) bool { return slices.Contains(f.active, d) }
 
 func (f *fakeService) pid(ctx context.Context, d Daemon) int {
 	if f.running(ctx, d) {
@@ -37,17 +37,17 @@ func (*fakeService) hold(context.Context, Daemon) Hold { return NotHeld }
 
 func (f *fakeService) start(_ context.Context, d Daemon) error {
 	f.started = append(f.started, d.Name())
-	if f.broken == nil {
-		f.runs = append(f.runs, d)
+	if f.startErr == nil {
+		f.active = append(f.active, d)
 	}
-	return f.broken
+	return f.startErr
 }
 
 func (f *fakeService) stop(_ context.Context, d Daemon) error {
-	if f.stuck != nil {
-		return f.stuck
+	if f.stopErr != nil {
+		return f.stopErr
 	}
-	f.runs = slices.DeleteFunc(f.runs, func(o Daemon) bool { return o == d })
+	f.active = slices.DeleteFunc(f.active, func(o Daemon) bool { return o == d })
 	return nil
 }
 
@@ -76,7 +76,7 @@ func TestOnlyCompleteDaemonsRun(t *testing.T) {
 
 func TestFailedDaemonStartBacksOff(t *testing.T) {
 	k, f := newSupervisor(t, "osd.0")
-	f.broken = errors.New("no disk")
+	f.startErr = errors.New("no disk")
 	k.Ensure(t.Context())
 	k.Ensure(t.Context())
 	if len(f.started) != 1 {
@@ -114,7 +114,7 @@ func TestInvalidOSDPathIsRejected(t *testing.T) {
 func TestNewOSDDoesNotReplaceDaemonWithSameNumber(t *testing.T) {
 	k, f := newSupervisor(t, "osd.987654")
 	existing := Daemon{"osd", "987654"}
-	f.runs = []Daemon{existing}
+	f.active = []Daemon{existing}
 	var asked []string
 	k.ask = func(_ context.Context, command ...string) ([]byte, error) {
 		asked = append(asked, command[1])
@@ -133,8 +133,8 @@ func TestNewOSDDoesNotReplaceDaemonWithSameNumber(t *testing.T) {
 	}
 }
 
-// anOSD adds a file-backed OSD to k.
-func anOSD(t *testing.T, k *Supervisor, id, uuid string) (d Daemon, file string) {
+// addOSD adds a file-backed OSD to k.
+func addOSD(t *testing.T, k *Supervisor, id, uuid string) (d Daemon, file string) {
 	t.Helper()
 	d, file = Daemon{"osd", id}, filepath.Join(t.TempDir(), "data")
 	dir := d.dir(k.lib)
@@ -152,7 +152,7 @@ func anOSD(t *testing.T, k *Supervisor, id, uuid string) (d Daemon, file string)
 
 func TestFailedOSDDestroyCanBeRetried(t *testing.T) {
 	k, f := newSupervisor(t)
-	d, file := anOSD(t, k, "2", "u2")
+	d, file := addOSD(t, k, "2", "u2")
 	errNoMonitor := errors.New("no monitor answers")
 	k.ask = func(_ context.Context, command ...string) ([]byte, error) {
 		if command[1] == "purge" {
@@ -182,7 +182,7 @@ func TestAnotherNodesOSDOfTheSameNumberStays(t *testing.T) {
 		"another one": `{"osd":2,"uuid":"new"}`, "none": `{"osd":1,"uuid":"old"}`,
 	} {
 		k, _ := newSupervisor(t)
-		_, file := anOSD(t, k, "2", "old")
+		_, file := addOSD(t, k, "2", "old")
 		var asked []string
 		k.ask = func(_ context.Context, command ...string) ([]byte, error) {
 			asked = append(asked, command[1])
@@ -205,7 +205,7 @@ func TestReusedDiskIsNotErased(t *testing.T) {
 		"another OSD": label + "u3\n", "no OSD": "precious", "nothing there": "",
 	} {
 		k, _ := newSupervisor(t)
-		d, file := anOSD(t, k, "2", "u2")
+		d, file := addOSD(t, k, "2", "u2")
 		if err := errors.Join(os.Remove(file), os.WriteFile(file, []byte(text), 0o600)); err != nil {
 			t.Fatal(err)
 		}
@@ -222,7 +222,7 @@ func TestReusedDiskIsNotErased(t *testing.T) {
 		}
 		if !strings.HasPrefix(reported, "WARN: nothing was erased because the data of osd.2 was not found: ") ||
 			!strings.Contains(reported, file) {
-			t.Errorf("%s: told %q", what, reported)
+			t.Errorf("%s: reported %q", what, reported)
 		}
 		if left, err := os.ReadFile(file); string(left) != text || (err != nil) != (text == "") {
 			t.Errorf("%s: remaining content %q, %v", what, left, err)
@@ -230,20 +230,20 @@ func TestReusedDiskIsNotErased(t *testing.T) {
 	}
 }
 
-// fakeCeph knows OSDs by their numbers.
+// fakeCeph answers `ceph` commands from a table of OSDs by number.
 type fakeCeph struct {
-	osds  map[int]string // their UUIDs
-	fails []string       // prefixes of the commands that time out
-	asked func(command string)
+	osds            map[int]string // their UUIDs
+	timeoutPrefixes []string       // prefixes of the commands that time out
+	onCommand       func(command string)
 }
 
 func (f *fakeCeph) ask(ctx context.Context, command ...string) ([]byte, error) {
 	line := strings.Join(command, " ")
-	if f.asked != nil {
-		f.asked(line)
+	if f.onCommand != nil {
+		f.onCommand(line)
 	}
 	if ctx.Err() != nil ||
-		slices.ContainsFunc(f.fails, func(begin string) bool { return strings.HasPrefix(line, begin) }) {
+		slices.ContainsFunc(f.timeoutPrefixes, func(begin string) bool { return strings.HasPrefix(line, begin) }) {
 		return nil, errors.New("no monitor answers")
 	}
 	switch {
@@ -270,8 +270,8 @@ func (f *fakeCeph) ask(ctx context.Context, command ...string) ([]byte, error) {
 	return nil, nil
 }
 
-// programs installs fakes of Ceph's programs, which write the same OSD label.
-func programs(t *testing.T, k *Supervisor) {
+// installFakePrograms installs fakes of Ceph's programs, which write the same OSD label as the real ones.
+func installFakePrograms(t *testing.T, k *Supervisor) {
 	t.Helper()
 	if err := chownToCeph(k.lib); err != nil {
 		t.Skip("needs root, and Ceph's user: ", err)
@@ -292,9 +292,9 @@ func programs(t *testing.T, k *Supervisor) {
 
 func TestInterruptedMonitorJoinIsResumed(t *testing.T) {
 	k, f := newSupervisor(t)
-	programs(t, k)
+	installFakePrograms(t, k)
 	ctx, cancel := context.WithCancel(t.Context())
-	k.ask = (&fakeCeph{asked: func(command string) {
+	k.ask = (&fakeCeph{onCommand: func(command string) {
 		if command == "quorum_status" {
 			cancel() // the others already have it in their monitor map
 		}
@@ -326,7 +326,7 @@ func TestDeviceHealthIsDisabledUnlessConfigured(t *testing.T) {
 		`[]`: 1, `[{"section":"mgr","name":"mgr/devicehealth/enable_monitoring","value":"true"}]`: 0,
 	} {
 		k, f := newSupervisor(t)
-		programs(t, k)
+		installFakePrograms(t, k)
 		set := 0
 		k.ask = func(ctx context.Context, command ...string) ([]byte, error) {
 			switch line := strings.Join(command, " "); line {
@@ -347,9 +347,9 @@ func TestDeviceHealthIsDisabledUnlessConfigured(t *testing.T) {
 
 func TestInterruptedOSDStartIsResumed(t *testing.T) {
 	k, f := newSupervisor(t)
-	programs(t, k)
+	installFakePrograms(t, k)
 	ctx, cancel := context.WithCancel(t.Context())
-	c := &fakeCeph{osds: map[int]string{0: "another"}, asked: func(command string) {
+	c := &fakeCeph{osds: map[int]string{0: "another"}, onCommand: func(command string) {
 		if command == "osd dump" {
 			cancel()
 		}
@@ -371,9 +371,9 @@ func TestPartialOSDIsRolledBackByNextCreate(t *testing.T) {
 	// Ceph does not respond, which leaves the same state as a crash
 	for broken, fails := range map[string][]string{"": {"auth", "osd purge-new"}, "yes": {"osd purge-new"}} {
 		k, _ := newSupervisor(t)
-		programs(t, k)
+		installFakePrograms(t, k)
 		t.Setenv("BROKEN", broken)
-		c := &fakeCeph{osds: map[int]string{}, fails: fails}
+		c := &fakeCeph{osds: map[int]string{}, timeoutPrefixes: fails}
 		k.ask = c.ask
 		file := filepath.Join(t.TempDir(), "data")
 		if _, err := k.CreateOSD(t.Context(), file, 8<<30); err == nil || len(c.osds) != 1 {
@@ -383,7 +383,7 @@ func TestPartialOSDIsRolledBackByNextCreate(t *testing.T) {
 			t.Error(err)
 		}
 		t.Setenv("BROKEN", "")
-		c.fails = nil
+		c.timeoutPrefixes = nil
 		if _, err := k.CreateOSD(t.Context(), file, 8<<30); err != nil || len(c.osds) != 1 ||
 			len(k.listPartial()) != 0 {
 			t.Errorf("second attempt: %v, Ceph lists %v, and %v remains", err, c.osds, k.listPartial())
@@ -393,7 +393,7 @@ func TestPartialOSDIsRolledBackByNextCreate(t *testing.T) {
 
 func TestDiskIsClearedAfterLostPurgeReply(t *testing.T) {
 	k, _ := newSupervisor(t)
-	programs(t, k)
+	installFakePrograms(t, k)
 	t.Setenv("BROKEN", "yes")
 	c := &fakeCeph{osds: map[int]string{}}
 	k.ask = func(ctx context.Context, command ...string) ([]byte, error) {

@@ -20,12 +20,12 @@ type Quorum struct {
 	Members map[string]string // the monitors of a working quorum, by name, with a TCP address; empty during an election
 }
 
-// HasMonitor reports whether this node is to run a monitor.
+// HasMonitor reports whether a monitor is configured on this node.
 func (k *Supervisor) HasMonitor() bool { return slices.Contains(k.List(), Daemon{"mon", k.node}) }
 
 // Quorum queries this node's monitor, which responds even without a quorum.
 func (k *Supervisor) Quorum(ctx context.Context) (Quorum, error) {
-	answer, err := k.tell(ctx, Daemon{"mon", k.node}, "mon_status")
+	answer, err := k.adminCommand(ctx, Daemon{"mon", k.node}, "mon_status")
 	if err != nil {
 		return Quorum{}, err
 	}
@@ -53,15 +53,15 @@ func (k *Supervisor) Quorum(ctx context.Context) (Quorum, error) {
 
 // Elect makes this node's monitor call an election. If all monitors respond, it ends at once with the same quorum.
 func (k *Supervisor) Elect(ctx context.Context) error {
-	answer, err := k.tell(ctx, Daemon{"mon", k.node}, "quorum enter")
+	answer, err := k.adminCommand(ctx, Daemon{"mon", k.node}, "quorum enter")
 	if err == nil && !strings.Contains(string(answer), "initiated new election") {
 		err = fmt.Errorf("call a monitor election: %q", answer)
 	}
 	return err
 }
 
-// tell sends a command to a daemon's admin socket, like `ceph daemon`.
-func (k *Supervisor) tell(ctx context.Context, d Daemon, command string) ([]byte, error) {
+// adminCommand sends a command to a daemon's admin socket, like `ceph daemon`.
+func (k *Supervisor) adminCommand(ctx context.Context, d Daemon, command string) ([]byte, error) {
 	const timeout, maxResponse = 2 * time.Second, 1 << 20
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", filepath.Join(k.sockets, "ceph-"+d.Name()+".asok"))
 	if err != nil {

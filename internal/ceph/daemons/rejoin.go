@@ -9,7 +9,7 @@ import (
 	"strconv"
 )
 
-// HasOSD reports whether this node is to run an OSD.
+// HasOSD reports whether an OSD is configured on this node.
 func (k *Supervisor) HasOSD() bool {
 	return slices.ContainsFunc(k.List(), func(d Daemon) bool { return d.Kind == "osd" })
 }
@@ -29,7 +29,7 @@ func (k *Supervisor) Rejoin(ctx context.Context, dump []byte) error {
 			continue
 		}
 		k.log.Warn("telling a running Ceph OSD that it is marked down", "daemon", d.Name())
-		if _, err := k.tell(ctx, d, "get_latest_osdmap"); err != nil {
+		if _, err := k.adminCommand(ctx, d, "get_latest_osdmap"); err != nil {
 			errs = append(errs, fmt.Errorf("update the map of %s: %w", d.Name(), err))
 		}
 	}
@@ -39,6 +39,6 @@ func (k *Supervisor) Rejoin(ctx context.Context, dump []byte) error {
 // isActive reports whether an OSD says that it is in service. One that is stopped, starting or hung does not.
 func (k *Supervisor) isActive(ctx context.Context, osd Daemon) bool {
 	var status struct{ State string }
-	answer, err := k.tell(ctx, osd, "status")
+	answer, err := k.adminCommand(ctx, osd, "status")
 	return err == nil && json.Unmarshal(answer, &status) == nil && status.State == "active"
 }

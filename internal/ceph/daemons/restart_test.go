@@ -13,8 +13,8 @@ import (
 
 func TestARestartLeavesAnotherNodesOSDWithTheSameIDAlone(t *testing.T) {
 	k, f := newSupervisor(t)
-	anOSD(t, k, "2", "removed")
-	anOSD(t, k, "3", "u3")
+	addOSD(t, k, "2", "removed")
+	addOSD(t, k, "3", "u3")
 	var down []string
 	k.ask = func(_ context.Context, command ...string) ([]byte, error) {
 		if command[1] == "down" {

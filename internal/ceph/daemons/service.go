@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Hold is the reason why the agent does not start a daemon that is not running.
+// Hold is the reason why the agent (Sauh's per-node daemon) does not start a Ceph daemon that is not running.
 type Hold int
 
 // The reasons for which a daemon is not started.

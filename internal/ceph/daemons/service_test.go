@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Otherwise the supervisor would start a second one.
+// A daemon must count as running as soon as start returns, or the supervisor would start a second instance.
 func TestDaemonCountsAsRunningRightAfterStart(t *testing.T) {
 	root, err := sys.Cgroup2Root()
 	if err != nil {

@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// systemd runs daemons in the units that Ceph's packages install. The agent starts each unit once per boot, and
-// systemd restarts it from then on.
+// systemd runs daemons in the units that Ceph's packages install. The agent (Sauh's per-node daemon) starts each unit
+// once per boot, and systemd restarts it from then on.
 type systemd struct{ units string } // the directory of units that last until the next boot
 
 func (d Daemon) unit() string { return fmt.Sprintf("ceph-%s@%s.service", d.Kind, d.ID) }

@@ -16,8 +16,9 @@ import (
 )
 
 // Custom is a certificate from a public authority that was installed on a node. It is served only for server names that
-// it covers and the node's cluster certificate does not. Members, and programs that trust the cluster CA, connect by
-// the latter's names and addresses and accept no other certificate. It is safe for concurrent use.
+// it covers and the node's cluster certificate does not. Other nodes, and programs that trust the cluster CA, connect
+// by the names and addresses in the cluster certificate, and accept no other certificate. It is safe for concurrent
+// use.
 type Custom struct {
 	file    string // the chain and its key
 	cluster *x509.Certificate

@@ -28,9 +28,9 @@ type Files struct{ CA, Cert, Key string }
 // Keeper holds a node's certificate and replaces it while the node runs. A renewal keeps the node's key, which is what
 // other members know the node by, so they accept the old and the new certificate alike. It is safe for concurrent use.
 type Keeper struct {
-	files   Files
-	changes sync.Mutex // held while a certificate is replaced
-	current atomic.Pointer[Browser]
+	files    Files
+	changeMu sync.Mutex // held while a certificate is replaced
+	current  atomic.Pointer[Browser]
 }
 
 // Open reads a node's certificates. They may have expired.
@@ -92,8 +92,8 @@ func (k *Keeper) Client() *tls.Config {
 // Renew issues a new certificate, saves it, and presents it on all new connections, including those of the store. caKey
 // is the CA's key as PEM. The certificate is for addresses, or for the current ones if addresses is nil.
 func (k *Keeper) Renew(caKey []byte, addresses []string, now time.Time) error {
-	k.changes.Lock()
-	defer k.changes.Unlock()
+	k.changeMu.Lock()
+	defer k.changeMu.Unlock()
 	old := k.current.Load()
 	ca, err := ParsePair(EncodeCert(old.CA), caKey)
 	if err != nil {
@@ -121,8 +121,8 @@ func (k *Keeper) Renew(caKey []byte, addresses []string, now time.Time) error {
 
 // SetCA saves and presents another certificate of the same CA. Errors: ErrMismatch if it has another key.
 func (k *Keeper) SetCA(ca *x509.Certificate) error {
-	k.changes.Lock()
-	defer k.changes.Unlock()
+	k.changeMu.Lock()
+	defer k.changeMu.Unlock()
 	old := k.current.Load()
 	if KeyID(ca) != KeyID(old.CA) {
 		return fmt.Errorf("%w: the new CA certificate has another key", ErrMismatch)

@@ -230,7 +230,7 @@ func TestGeneratedFilesHavePmxcfsFormat(t *testing.T) {
 	}
 }
 
-// To the unmounter, a hung agent is one that stops pinging.
+// The unmounter process considers the agent (the daemon that serves the mount) hung when its pings stop.
 func TestHungAgentsMountIsRemovedAndRestored(t *testing.T) {
 	p := newFixture(t, "/proc/self/exe", "unmount")
 	before, err := sys.MountedOn(p.dir)

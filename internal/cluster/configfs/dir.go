@@ -51,7 +51,7 @@ func (d *dir) Lookup(ctx context.Context, name string, out *fuse.EntryOut) (*fs.
 		return d.NewInode(ctx, &fs.MemSymlink{Data: []byte(to)}, stableAttr(p, fuse.S_IFLNK)), 0
 	}
 	if data, _, ok := d.t.content(p); ok {
-		d.t.describe(p, false, len(data), &out.Attr)
+		d.t.fillAttr(p, false, len(data), &out.Attr)
 		out.SetEntryTimeout(fileEntryTTL)
 		return d.NewInode(ctx, &file{t: d.t, path: p}, d.t.fileStableAttr(p)), 0
 	}
@@ -65,13 +65,13 @@ func (d *dir) Lookup(ctx context.Context, name string, out *fuse.EntryOut) (*fs.
 }
 
 func (d *dir) child(ctx context.Context, p string, out *fuse.EntryOut) *fs.Inode {
-	d.t.describe(p, true, 0, &out.Attr)
+	d.t.fillAttr(p, true, 0, &out.Attr)
 	return d.NewInode(ctx, &dir{fs.LoopbackNode{RootData: d.RootData}, d.t}, stableAttr(p, fuse.S_IFDIR))
 }
 
 // Getattr implements fs.NodeGetattrer.
 func (d *dir) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) syscall.Errno {
-	d.t.describe(d.Path(nil), true, 0, &out.Attr)
+	d.t.fillAttr(d.Path(nil), true, 0, &out.Attr)
 	return 0
 }
 
@@ -204,7 +204,7 @@ func (d *dir) Create(
 	d.t.mu.Lock()
 	d.t.drafts[p] = h
 	d.t.mu.Unlock()
-	d.t.describe(p, false, 0, &out.Attr)
+	d.t.fillAttr(p, false, 0, &out.Attr)
 	return d.NewInode(ctx, f, d.t.fileStableAttr(p)), h, fuse.FOPEN_DIRECT_IO, 0
 }
 

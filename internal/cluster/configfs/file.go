@@ -16,7 +16,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// maxSize is the maximum size of a file. It fits into one message between agents, and is a third of the store's limit.
+// maxSize is the maximum size of a file. It fits into one message between nodes, and is a third of the request limit of
+// the store (the cluster's etcd).
 const maxSize = limits.MaxFileBytes
 
 // limit returns the size up to which a file can be written. A stored file that exceeds maxSize can shrink but not grow.
@@ -25,7 +26,7 @@ func (t *tree) limit(path string) int64 {
 	return int64(max(maxSize, len(kv.Value)))
 }
 
-// tooLargeError is EFBIG with the limit, for .errors.
+// tooLargeError is EFBIG with a message that states the limit, for the generated file .errors.
 type tooLargeError struct{}
 
 func (tooLargeError) Error() string {
@@ -78,7 +79,7 @@ func (f *file) Getattr(_ context.Context, fh fs.FileHandle, out *fuse.AttrOut) s
 	if !ok {
 		return syscall.ESTALE
 	}
-	f.t.describe(f.path, false, size, &out.Attr)
+	f.t.fillAttr(f.path, false, size, &out.Attr)
 	return 0
 }
 

@@ -7,7 +7,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The generated files have the format of pmxcfs, for compatibility with scripts. Their versions are store revisions.
+// The generated files have the format of pmxcfs, for compatibility with scripts. Their versions are revisions of the
+// store (the cluster's etcd).
 
 type members struct {
 	Nodename string               `json:"nodename"`

@@ -21,7 +21,8 @@ import (
 
 const shortTimeout = 500 * time.Millisecond
 
-// memory is a store whose changes are visible at once, and a Changer that refuses content with the word "bad".
+// memory is a fake configuration store whose changes are visible at once, and a Changer that refuses content with the
+// word "bad".
 type memory struct {
 	mu       sync.Mutex
 	revision int64
@@ -32,7 +33,7 @@ type memory struct {
 	puts     int
 }
 
-// memorySnapshot is the memory at one revision.
+// memorySnapshot is the content of the fake store at one revision.
 type memorySnapshot struct {
 	keys     map[string]store.KV
 	revision int64

@@ -19,8 +19,8 @@ const (
 	keptErrors = 50
 )
 
-// Journal records modification times, which the store lacks, and refused changes. All mounts of a node share it. It is
-// safe for concurrent use.
+// Journal records modification times, which the store (the cluster's etcd) lacks, and refused changes. All mounts of a
+// node share it. It is safe for concurrent use.
 type Journal struct {
 	started time.Time
 

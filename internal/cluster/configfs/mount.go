@@ -22,8 +22,8 @@ import (
 const (
 	// fileSystem is the FUSE subtype in the mount table.
 	fileSystem = "sauh"
-	// pingInterval is how often the agent pings the unmounter process. PingTimeout is how long that process waits for a
-	// ping: the duration of a lease.
+	// pingInterval is how often the agent (Sauh's per-node daemon, which serves the mount) pings the unmounter process.
+	// PingTimeout is how long that process waits for a ping: the duration of a node's HA lease.
 	pingInterval = 3 * time.Second
 	PingTimeout  = 10 * time.Second
 	// retryDelay is the pause after a failed mount.

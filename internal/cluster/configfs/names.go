@@ -77,7 +77,7 @@ func stableAttr(path string, mode uint32) fs.StableAttr {
 }
 
 // fileStableAttr is stableAttr for a file. The kernel keeps a renamed file's inode under the new name, so the next file
-// with the old name gets a new generation.
+// with the old name gets a new inode generation number.
 func (t *tree) fileStableAttr(path string) fs.StableAttr {
 	t.mu.Lock()
 	defer t.mu.Unlock()

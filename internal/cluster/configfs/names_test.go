@@ -13,7 +13,7 @@ import (
 // The kernel caches names for a while, but their content must always be current, even right after a change.
 func TestCachedNameShowsNoStaleContent(t *testing.T) {
 	if dir := os.Getenv("SAUH_NAMES"); dir != "" { // the child that accesses the files
-		chase(t, dir)
+		checkNamesAfterChanges(t, dir)
 		return
 	}
 	p := newFixture(t)
@@ -36,7 +36,7 @@ func TestCachedNameShowsNoStaleContent(t *testing.T) {
 	}
 }
 
-func chase(t *testing.T, dir string) {
+func checkNamesAfterChanges(t *testing.T, dir string) {
 	a, b := filepath.Join(dir, "a"), filepath.Join(dir, "b")
 	write := func(name, text string) {
 		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {

@@ -54,7 +54,7 @@ func (t *tree) rename(ctx context.Context, from, to string, flags uint32) syscal
 	return 0
 }
 
-// publish moves a local file into the store.
+// publish moves a local (node-only, temporary) file into the store, the cluster's etcd.
 func (t *tree) publish(ctx context.Context, from, to string, ifRevision int64) syscall.Errno {
 	info, err := os.Lstat(t.localPath(from))
 	switch {

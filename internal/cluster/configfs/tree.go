@@ -27,7 +27,7 @@ var (
 	ErrMustCopy = errors.New("cannot be renamed: copy it and delete the original")
 )
 
-// Snapshot is this node's cached view of the store at one revision.
+// Snapshot is this node's cached view of the store (the cluster's etcd) at one revision.
 type Snapshot interface {
 	Get(key string) (store.KV, bool)
 	All(prefix string) iter.Seq[store.KV]
@@ -122,8 +122,8 @@ func (t *tree) hasKeysBelow(s Snapshot, path string) bool {
 	return false
 }
 
-// describe fills in a file's attributes.
-func (t *tree) describe(path string, isDir bool, size int, out *fuse.Attr) {
+// fillAttr fills in a file's attributes.
+func (t *tree) fillAttr(path string, isDir bool, size int, out *fuse.Attr) {
 	changed := t.Journal.changedAt(path)
 	out.SetTimes(&changed, &changed, &changed)
 	out.Nlink, out.Size, out.Mode = 1, uint64(size), fuse.S_IFREG|0o640

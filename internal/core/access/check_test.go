@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-const office = `user:boss@pve:1:
+const officeConfig = `user:boss@pve:1:
 user:clerk@pve:1:
 user:guest@pve:1:
 user:temp@pve:1:
@@ -26,7 +26,7 @@ pool:p:::
 `
 
 func TestAllowEvaluatesSchemaPermissionChecks(t *testing.T) {
-	c := parse(t, office)
+	c := parse(t, officeConfig)
 	const (
 		self    = `{"check":["or",["userid-param","self"],["userid-group",["User.Modify"]]]}`
 		newUser = `{"check":["and",["userid-param","Realm.AllocateUser"],["userid-group",["User.Modify"],` +
@@ -109,7 +109,7 @@ func TestAnUnknownCheckIsAnError(t *testing.T) {
 
 func TestCallerCannotGrantMoreThanOwnPrivileges(t *testing.T) {
 	grant := func(subject, path, role string, propagate, remove bool) (*access.Config, error) {
-		c := parse(t, office)
+		c := parse(t, officeConfig)
 		return c, c.Grant(c.Privileges(subject), access.ACLChange{
 			Path: path, Users: []string{"guest@pve"}, Roles: []string{role}, Propagate: propagate, Remove: remove,
 		})
@@ -137,7 +137,7 @@ func TestCallerCannotGrantMoreThanOwnPrivileges(t *testing.T) {
 	if err != nil || !c.Privileges("guest@pve").Has("/vms/7", "VM.Audit") {
 		t.Fatalf("not granted: %v", err)
 	}
-	before := parse(t, office).Print()
+	before := parse(t, officeConfig).Print()
 	if err := c.Grant(c.Privileges(access.Root), access.ACLChange{
 		Path: "/", Users: []string{"guest@pve"}, Roles: []string{"PVEAuditor"}, Remove: true,
 	}); err != nil {
@@ -149,7 +149,7 @@ func TestCallerCannotGrantMoreThanOwnPrivileges(t *testing.T) {
 }
 
 func TestRecreatedNameInheritsNothing(t *testing.T) {
-	c := parse(t, office+"acl:1:/vms:@staff:PVEVMUser:\nrole:R:VM.Audit:\nacl:1:/:@others:R:\nacl:1:/:boss@pve!t1:R:\n")
+	c := parse(t, officeConfig+"acl:1:/vms:@staff:PVEVMUser:\nrole:R:VM.Audit:\nacl:1:/:@others:R:\nacl:1:/:boss@pve!t1:R:\n")
 	for _, err := range []error{
 		c.RemoveUser("boss@pve"), c.RemoveUser("clerk@pve"), c.RemoveGroup("staff"), c.RemoveRole("R"),
 		c.RemovePool("p"),
@@ -212,7 +212,7 @@ func TestErrorsUseProxmoxVEMessages(t *testing.T) {
 				c.RemoveFromPool("q", nil, []string{"nas"}), c.RemoveFromPool("p", []model.VMID{100}, nil))
 		},
 	} {
-		if err := f(parse(t, office)); err == nil || !strings.Contains(err.Error(), want) {
+		if err := f(parse(t, officeConfig)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
@@ -220,7 +220,7 @@ func TestErrorsUseProxmoxVEMessages(t *testing.T) {
 
 func TestForgetStorageRemovesPermissions(t *testing.T) {
 	c := parse(t,
-		office+"acl:1:/storage/nas:clerk@pve:PVEDatastoreUser:\nacl:1:/storage/nas2:clerk@pve:PVEDatastoreUser:\n")
+		officeConfig+"acl:1:/storage/nas:clerk@pve:PVEDatastoreUser:\nacl:1:/storage/nas2:clerk@pve:PVEDatastoreUser:\n")
 	both := []string{"nas", "nas2"}
 	if err := errors.Join(c.AddPool("q", ""), c.AddToPool("p", nil, both, false),
 		c.AddToPool("q", nil, both, false)); err != nil {
@@ -236,7 +236,7 @@ func TestForgetStorageRemovesPermissions(t *testing.T) {
 }
 
 func TestForgetGuestRemovesPermissions(t *testing.T) {
-	c := parse(t, office)
+	c := parse(t, officeConfig)
 	if err := c.AddToPool("p", []model.VMID{100}, nil, false); err != nil {
 		t.Fatal(err)
 	}

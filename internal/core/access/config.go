@@ -17,7 +17,8 @@ type Config struct {
 	Roles  map[string]map[string]bool // privileges by role, including the built-in roles
 	ACL    map[string]*Entry          // by path
 
-	identities map[string]int64 // by user; see [IdentitiesFile]
+	// by user: a time that distinguishes the user from deleted ones of the same name; see [IdentitiesFile]
+	identities map[string]int64
 }
 
 // User is an account.
@@ -54,7 +55,8 @@ type Pool struct {
 
 	// Limits apply to the guests of this pool and of the pools inside it, together.
 	Limits quota.Limits
-	// CreatedNetwork and NetworkGrants are what [Config.SetUp] has added outside the pool.
+	// CreatedNetwork and NetworkGrants record the network and the permissions that [Config.SetUp] has added outside the
+	// pool, so that they can be removed with it.
 	CreatedNetwork string
 	NetworkGrants  []NetworkGrant
 }

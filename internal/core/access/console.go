@@ -26,10 +26,10 @@ type Console struct {
 // password sends only its first eight characters. password must not contain a colon.
 func (k Keys) ConsoleTicket(c Console, password string, now time.Time) string {
 	text := fmt.Sprintf("%s%s%08X", password, consolePrefix, now.Unix())
-	return text + "::" + k[0].sign(forConsole, c.bound(text))
+	return text + "::" + k[0].sign(forConsole, c.signedText(text))
 }
 
-func (c Console) bound(text string) string {
+func (c Console) signedText(text string) string {
 	return fmt.Sprintf("%s\x00%s\x00%s\x00%d", text, c.User, c.Path, c.Port)
 }
 
@@ -38,7 +38,7 @@ func (c Console) bound(text string) string {
 func (k Keys) VerifyConsole(ticket string, c Console, now time.Time) (password string, err error) {
 	text, signature, _ := strings.Cut(ticket, "::")
 	password, at, ok := strings.Cut(text, consolePrefix)
-	if !ok || !k.signedBy(forConsole, c.bound(text), signature) || !fresh(at, ConsoleLifetime, now) {
+	if !ok || !k.signedBy(forConsole, c.signedText(text), signature) || !fresh(at, ConsoleLifetime, now) {
 		return "", ErrTicket
 	}
 	return password, nil

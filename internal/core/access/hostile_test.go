@@ -26,9 +26,9 @@ func FuzzTickets(f *testing.F) {
 		f.Add(ticket + "::" + ticket)
 	}
 	f.Fuzz(func(t *testing.T, ticket string) {
-		_, login := k.Verify(ticket, none, noon)
+		_, login := k.Verify(ticket, noPassword, noon)
 		_, console := k.VerifyConsole(ticket, c, noon)
-		_, challenge := k.VerifyChallenge(ticket, none, noon)
+		_, challenge := k.VerifyChallenge(ticket, noPassword, noon)
 		if l, err := k.ContinueOpenID(ticket, "https://n1/", noon); (err == nil) != (ticket == state) ||
 			err == nil && l.Realm != "corp" {
 			t.Errorf("%q is accepted as an OpenID state: %+v", ticket, l)
@@ -89,15 +89,15 @@ func FuzzRealms(f *testing.F) {
 
 // A name or comment cannot inject a line into user.cfg.
 func FuzzUserFile(f *testing.F) {
-	f.Add([]byte(office), "a:1:b\nuser:eve@pve:1:\nacl:1:/:eve@pve:Administrator:")
+	f.Add([]byte(officeConfig), "a:1:b\nuser:eve@pve:1:\nacl:1:/:eve@pve:Administrator:")
 	f.Add([]byte("role:R:VM.Audit:\npool:p:x:100,101:nas:\n"), "%0Aacl:1")
-	f.Fuzz(func(t *testing.T, text []byte, said string) {
+	f.Fuzz(func(t *testing.T, text []byte, input string) {
 		c, known := access.Parse(text)
 		before := len(c.Users)
-		_ = c.AddUser(said+"@pve", access.User{}, nil)
-		err := c.AddUser("new@pve", access.User{Comment: said, FirstName: said, Email: said, Keys: said}, nil)
-		_, _ = c.AddPool(said, said), c.AddGroup(said, said)
-		_ = c.SetRole(said, nil, true, false)
+		_ = c.AddUser(input+"@pve", access.User{}, nil)
+		err := c.AddUser("new@pve", access.User{Comment: input, FirstName: input, Email: input, Keys: input}, nil)
+		_, _ = c.AddPool(input, input), c.AddGroup(input, input)
+		_ = c.SetRole(input, nil, true, false)
 		again, warnings := access.Parse(c.Print())
 		// an entry without effect is kept, with its warning
 		warnings = slices.DeleteFunc(warnings, func(w string) bool {
@@ -109,7 +109,7 @@ func FuzzUserFile(f *testing.F) {
 			t.Fatalf("%q is printed as %q, which has the warnings %q", text, c.Print(), warnings)
 		}
 		if len(again.Users) > before+2 || err == nil && again.Users["new@pve"] == nil {
-			t.Errorf("%q created these users: %q", said, c.Print())
+			t.Errorf("%q created these users: %q", input, c.Print())
 		}
 		if diff := cmp.Diff(string(c.Print()), string(again.Print())); diff != "" {
 			t.Errorf("it is read as another:\n%s", diff)
@@ -118,7 +118,7 @@ func FuzzUserFile(f *testing.F) {
 }
 
 func TestUserCannotFillConfigFiles(t *testing.T) {
-	c := parse(t, office)
+	c := parse(t, officeConfig)
 	var err error
 	for i := range 100 {
 		if err = c.AddToken(fmt.Sprintf("guest@pve!t%d", i), access.Token{
@@ -130,7 +130,7 @@ func TestUserCannotFillConfigFiles(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "limited to 8 KiB in total") {
 		t.Errorf("a hundred tokens with long comments: %v", err)
 	}
-	c = parse(t, office)
+	c = parse(t, officeConfig)
 	if err := c.CommentToken("boss@pve!t1", strings.Repeat("x", 9000)); err == nil {
 		t.Error("a comment of 9000 characters is accepted")
 	}

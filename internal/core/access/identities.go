@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// IdentitiesFile distinguishes a user from earlier users of the same name, which user.cfg cannot express. Each line is
-// a time in Unix seconds and a name. The time increases whenever a user of that name is created or deleted.
+// IdentitiesFile holds each user's identity, which distinguishes the user from earlier users of the same name and which
+// user.cfg cannot express. Each line is the identity, a time in Unix seconds, and a name. The time increases whenever a
+// user of that name is created or deleted.
 const IdentitiesFile = "user-identities.cfg"
 
 // ReadIdentities reads [IdentitiesFile]. It skips invalid lines.

@@ -7,9 +7,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// MayActAs allows changing a user's password, tokens or second factors, with which the caller could log in as that
-// user. The user must have no privilege that the caller lacks, apart from what [Privileges.MayJoin] lets the caller
-// have through the user's groups.
+// MayActAs returns nil if the caller may change a user's password, tokens or second factors, which would let it log in
+// as that user. The user must have no privilege that the caller lacks, except those of groups that the caller could
+// join itself; see [Privileges.MayJoin].
 func (r *Privileges) MayActAs(user string) error {
 	if r.id == Root || r.id == user {
 		return nil
@@ -25,8 +25,8 @@ func (r *Privileges) MayActAs(user string) error {
 	return nil
 }
 
-// MayJoin allows adding a user to groups that the caller manages. That grants the group's privileges, so the caller
-// must have those that even PVEAdmin lacks, such as Permissions.Modify.
+// MayJoin returns nil if the caller may add a user to groups that it manages. Membership grants a group's privileges,
+// so the caller must itself have those among them that go beyond the role PVEAdmin, such as Permissions.Modify.
 func (r *Privileges) MayJoin(user string, groups []string) error {
 	for _, group := range groups {
 		if g := r.cfg.Groups[group]; r.id == Root || g == nil || g.Members[user] {
@@ -54,7 +54,8 @@ func (c *Config) memberOf(groups []string) *Privileges {
 // covers reports whether r has or may grant each privilege of other. A privilege of the role PVEAdmin also counts if
 // delegated has it.
 func (r *Privileges) covers(other, delegated *Privileges) bool {
-	if r.On("/")[permissionsModify] { // a narrower role further down does not limit who can grant everything
+	// a caller who can grant everything is not limited by a narrower role on a subpath
+	if r.On("/")[permissionsModify] {
 		return true
 	}
 	for path, grants := range other.Everywhere() {

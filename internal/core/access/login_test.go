@@ -13,8 +13,8 @@ import (
 
 func secret(b byte) []byte { return bytes.Repeat([]byte{b}, access.KeySize) }
 
-// none is the password lookup for PAM users, who have no stored hash.
-func none(string) string { return "" }
+// noPassword is the password lookup for PAM users, who have no stored hash.
+func noPassword(string) string { return "" }
 
 var ada = access.Session{User: "ada@pve", ID: "first", Start: noon.Unix()}
 
@@ -44,7 +44,7 @@ func TestTicketIsValidForTwoHoursAndOneUser(t *testing.T) {
 		{119 * time.Minute, true},
 		{2 * time.Hour, false},
 	} {
-		s, err := k.Verify(ticket, none, noon.Add(tc.at))
+		s, err := k.Verify(ticket, noPassword, noon.Add(tc.at))
 		if (err == nil) != tc.ok || tc.ok && s != ada || k.VerifyCSRF(csrf, "ada@pve", noon.Add(tc.at)) != tc.ok {
 			t.Errorf("after %s: %v, %v", tc.at, s, err)
 		}
@@ -58,17 +58,17 @@ func TestTicketIsValidForTwoHoursAndOneUser(t *testing.T) {
 		access.Keys{}.Rotate(noon, secret(2)).Ticket(ada, "", noon), "PVE:ada@pve:" + csrf,
 		strings.Replace(csrf, ":", "::", 1),
 	} {
-		if s, err := k.Verify(forged, none, noon); err == nil {
+		if s, err := k.Verify(forged, noPassword, noon); err == nil {
 			t.Errorf("%q is a ticket of %s", forged, s.User)
 		}
 	}
 	if k.VerifyCSRF(csrf, "ben@pve", noon) || k.VerifyCSRF("", "ada@pve", noon) {
 		t.Error("a CSRF prevention token is valid for another user")
 	}
-	if s, err := k.VerifyChallenge(challenge, none, noon); err != nil || s != ada {
+	if s, err := k.VerifyChallenge(challenge, noPassword, noon); err != nil || s != ada {
 		t.Errorf("the challenge has the session %v: %v", s, err)
 	}
-	if _, err := k.VerifyChallenge(ticket, none, noon); err == nil {
+	if _, err := k.VerifyChallenge(ticket, noPassword, noon); err == nil {
 		t.Error("a ticket is accepted as a challenge")
 	}
 	if _, err := k.VerifyChallenge(challenge, func(string) string { return "new" }, noon); err == nil {
@@ -104,7 +104,7 @@ func TestKeyRotationKeepsSessions(t *testing.T) {
 			t.Fatalf("day %d: no new key", day)
 		}
 		k = k.Rotate(now, secret(byte(day)))
-		if _, err := k.Verify(last, none, now); day > 0 && err != nil {
+		if _, err := k.Verify(last, noPassword, now); day > 0 && err != nil {
 			t.Fatalf("day %d: logged out", day)
 		}
 		if k.Due(now.Add(access.KeyLifetime - time.Second)) {
@@ -117,7 +117,7 @@ func TestKeyRotationKeepsSessions(t *testing.T) {
 		t.Errorf("%d keys are kept, want the last two", len(k))
 	}
 	again, err := access.ParseKeys(k.Print())
-	if _, bad := again.Verify(last, none, now); err != nil || bad != nil {
+	if _, bad := again.Verify(last, noPassword, now); err != nil || bad != nil {
 		t.Errorf("%v, %v", err, bad)
 	}
 	for _, text := range []string{"", "{}", `[{"secret":"QUJD"}]`} {
@@ -205,7 +205,7 @@ func TestInvalidTOTPURIErrorOmitsSecret(t *testing.T) {
 	}
 }
 
-func withApp(t *testing.T) (access.Factors, access.TOTP) {
+func withTOTP(t *testing.T) (access.Factors, access.TOTP) {
 	t.Helper()
 	app := access.TOTP{Secret: []byte("12345678901234567890"), Digits: 6, Period: 30, Algorithm: "SHA1"}
 	f, err := access.ParseFactors(nil)
@@ -226,7 +226,7 @@ func withApp(t *testing.T) (access.Factors, access.TOTP) {
 }
 
 func TestTOTPCodeCannotBeReused(t *testing.T) {
-	f, app := withApp(t)
+	f, app := withTOTP(t)
 	at := func(periods int64) (string, time.Time) {
 		now := noon.Add(time.Duration(periods) * 30 * time.Second)
 		return "totp:" + app.Code(now.Unix()/30), now
@@ -251,7 +251,7 @@ func TestTOTPCodeCannotBeReused(t *testing.T) {
 }
 
 func TestTOTPLockoutNeedsRecoveryKeyOrAdministrator(t *testing.T) {
-	f, app := withApp(t)
+	f, app := withTOTP(t)
 	keys := f.AddRecovery("ada@pve", [10][10]byte{{1}, {2}, {3}}, noon)
 	if len(keys) != 10 || strings.Contains(string(f.Print()), keys[0]) {
 		t.Fatalf("got %q", keys)

@@ -18,7 +18,8 @@ type FormerOwners struct {
 	Pool string `json:"pool,omitempty"`
 	// Grants are the ACL entries that were on the guest's own path.
 	Grants *Entry `json:"grants,omitempty"`
-	// Users are those who had VM.Backup on the guest, each with its identity; see [Config.Since].
+	// Users are the users who had VM.Backup on the guest. Each has its identity, the time that distinguishes it from a
+	// later user of the same name; see [Config.Since].
 	Users map[string]int64 `json:"users,omitempty"`
 }
 

@@ -39,14 +39,14 @@ func (c *Config) IsLimited(pool string, r quota.Resource) bool {
 	return slices.ContainsFunc(c.LimitedPools(pool), func(name string) bool { return c.Pools[name].Limits.Has(r) })
 }
 
-// MayLimit allows changing a pool's limits. It requires Pool.Allocate on the parent path, so that no privilege on a
-// pool lets its users raise their own quota.
+// MayLimit returns nil if the caller may change a pool's limits. It requires Pool.Allocate on the parent path, so that
+// no privilege on a pool lets its users raise their own quota.
 func (r *Privileges) MayLimit(pool string) error {
 	return r.Need(path.Dir("/pool/"+pool), "Pool.Allocate")
 }
 
-// MayLeave allows moving a guest out of the pool from, into the pool to or into none. Removing it from a quota requires
-// the privilege to change that quota.
+// MayLeave returns nil if the caller may move a guest out of the pool from, into the pool to or into none. Removing it
+// from a quota requires the privilege to change that quota.
 func (r *Privileges) MayLeave(c *Config, from, to string) error {
 	for _, name := range c.LimitedPools(from) {
 		if err := r.MayLimit(name); err != nil && !slices.Contains(c.LimitedPools(to), name) {
@@ -56,8 +56,9 @@ func (r *Privileges) MayLeave(c *Config, from, to string) error {
 	return nil
 }
 
-// MayAllocateVolume allows creating a volume for a guest without adding it to that guest, so that no quota counts it.
-// The guest must not be under a disk limit, and the user's access to the storage must not come from such a pool only.
+// MayAllocateVolume returns nil if the caller may create a volume for a guest without attaching it, in which case no
+// quota counts it. The guest must not be under a disk limit, and the user's access to the storage must not come only
+// from a pool with such a limit.
 func (r *Privileges) MayAllocateVolume(storage string, id model.VMID) error {
 	const remedy = "add a disk to the guest instead"
 	free := *r.cfg

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// The limits of [Revocations], which is one record in the store. Beyond them, more sessions are revoked than requested.
+// The size limits of [Revocations], which is one record in the store (the cluster's etcd). When one is reached, more
+// sessions are revoked than requested: all of the user's, or all of the realm's.
 const (
 	maxLogoutsOfUser = 64
 	maxLogouts       = 4096
@@ -154,7 +155,8 @@ func usableIn(b *Database, now time.Time) func(user string) bool {
 	}
 }
 
-// HasAccount reports whether [Revocations.SetAccount] would change nothing.
+// HasAccount reports whether a user's directory state is already recorded, so that [Revocations.SetAccount] would
+// change nothing.
 func (r *Revocations) HasAccount(user string, a DirectoryAccount, now time.Time) bool {
 	old := r.Directory[user]
 	return a.Disabled == old.Disabled && !isNewPassword(old, a, now)

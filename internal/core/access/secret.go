@@ -64,7 +64,7 @@ func parseHash(hash string) (a argon, salt, sum []byte, ok bool) {
 	}
 	salt, err := base64.RawStdEncoding.DecodeString(parts[4])
 	sum, err2 := base64.RawStdEncoding.DecodeString(parts[5])
-	// An imported file must not make the agent exhaust its memory.
+	// An imported file must not make this process exhaust its memory.
 	sane := a.time > 0 && a.time <= 16 && a.lanes > 0 && a.memory <= 1<<20
 	return a, salt, sum, err == nil && err2 == nil && len(sum) == 32 && sane
 }

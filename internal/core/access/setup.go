@@ -18,7 +18,7 @@ const networkRole = "PVESDNUser"
 // poolRoleNames let a user create and manage guests on a pool's storages, and see the pool.
 func poolRoleNames() []string { return []string{"PVEVMAdmin", "PVEDatastoreUser", "PVEPoolUser"} }
 
-// NetworkGrant is the use of a network that [Config.SetUp] has granted to a user or an @group.
+// NetworkGrant is a permission to use a network that [Config.SetUp] has granted to a user or an @group.
 type NetworkGrant struct{ Path, Who string }
 
 // Setup gives users a pool in which they manage their own guests.
@@ -43,7 +43,7 @@ type OwnNetwork struct{ Name, Path string }
 // thing that it removes is access to the network that Sauh 0.2.0 created for all pools of a setup. The caller by must
 // be allowed to make each change.
 func (c *Config) SetUp(by *Privileges, s Setup) (pools []string, err error) {
-	if err := s.allowed(by); err != nil {
+	if err := s.checkPrivileges(by); err != nil {
 		return nil, err
 	}
 	owners, err := c.ownersByPool(s)
@@ -66,7 +66,7 @@ func (c *Config) SetUp(by *Privileges, s Setup) (pools []string, err error) {
 	return pools, nil
 }
 
-func (s Setup) allowed(by *Privileges) error {
+func (s Setup) checkPrivileges(by *Privileges) error {
 	if !poolID.MatchString(s.Pool) {
 		return model.Invalidf("poolid", "pool name '%s' contains invalid characters or more than two slashes", s.Pool)
 	}

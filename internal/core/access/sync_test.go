@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-const synced = `user:Ada@corp:1:0:Ada:Old:ada@example.com:mine::
+const syncedConfig = `user:Ada@corp:1:0:Ada:Old:ada@example.com:mine::
 user:bob@corp:1:0::::::
 token:bob@corp!ci:0:0::
 user:joe@pve:1:0::::::
@@ -56,7 +56,7 @@ func TestSyncChanges(t *testing.T) {
 		},
 	} {
 		key, value, _ := strings.Cut(options, "=")
-		b := testutil.Value(access.ReadDatabase(map[string][]byte{access.UsersFile: []byte(synced)}))(t)
+		b := testutil.Value(access.ReadDatabase(map[string][]byte{access.UsersFile: []byte(syncedConfig)}))(t)
 		o := testutil.Value(access.ParseSyncOptions(map[string]string{key: value}, nil))(t)
 		testutil.Value(b.Sync(access.Directory{Realm: "corp"}, listing, o))(t)
 		var got []string
@@ -72,7 +72,7 @@ func TestSyncChanges(t *testing.T) {
 }
 
 func TestDuplicateGroupLosesMembersButGainsNone(t *testing.T) {
-	b := testutil.Value(access.ReadDatabase(map[string][]byte{access.UsersFile: []byte(synced)}))(t)
+	b := testutil.Value(access.ReadDatabase(map[string][]byte{access.UsersFile: []byte(syncedConfig)}))(t)
 	testutil.Value(b.Sync(access.Directory{Realm: "corp"}, access.Listing{
 		Users: []access.DirectoryUser{{Name: "ada"}, {Name: "bob"}, {Name: "eve"}},
 		Groups: []access.DirectoryGroup{

@@ -50,7 +50,8 @@ type Guest struct {
 	conf *pveconf.Guest
 	ci   pveconf.CloudInit
 	node Node
-	// private, if not nil, replaces node, except in the instance ID.
+	// private, if not nil, holds the DNS settings from [Guest.WithResolver]. They replace those of node, except in the
+	// instance ID.
 	private *Node
 	nics    []nic
 }

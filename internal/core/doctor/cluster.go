@@ -69,7 +69,8 @@ func (f *findings) member(m Member, checked []Node) {
 		f.add(m.Name, NodeOff, "")
 	case i < 0:
 		f.add(m.Name, NodeOff, "last seen %s ago", m.SinceSeen.Round(time.Second))
-	case checked[i].Store != nil: // the node itself reports why it has no lease or no vote
+	// the node's own findings say why it has no HA lease or no vote in the store (the cluster's etcd)
+	case checked[i].Store != nil:
 	case !m.Online && !m.Local:
 		f.add(m.Name, NodeNoLease, "")
 	case m.AwaitsVote:
@@ -97,7 +98,8 @@ func (f *findings) fencing(c Cluster) {
 	}
 }
 
-// tolerance evaluates failures-to-tolerate. Without that option, the verdicts and VotesTight cover one failure.
+// tolerance evaluates failures-to-tolerate. Without that option, the results of `ha check` and the problem VotesTight
+// already cover the failure of one node.
 func (f *findings) tolerance(t Tolerance) {
 	switch {
 	case t.More || t.Nodes >= t.Wanted:

@@ -15,8 +15,8 @@ import (
 
 func now() time.Time { return time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC) }
 
-// healthy returns a three-node cluster without findings.
-func healthy() Facts {
+// healthyCluster returns a three-node cluster without findings.
+func healthyCluster() Facts {
 	f := Facts{Now: now(), Cluster: &Cluster{
 		Quorate: true, Votes: 3, Online: 3, Quorum: 2, Tolerance: &Tolerance{Nodes: 1, Wanted: 1},
 		Jobs: []ReplicationJob{
@@ -27,7 +27,7 @@ func healthy() Facts {
 	for _, name := range names {
 		f.Cluster.Members = append(f.Cluster.Members, Member{Name: name, Online: true, Version: "1.0", QEMU: "10.0"})
 		f.Cluster.Fencing = append(f.Cluster.Fencing, Fencing{Node: name, Method: "ipmi: " + name, Grade: "rehearsed"})
-		n := machine(name)
+		n := healthyNode(name)
 		for _, other := range names {
 			if other == name {
 				continue
@@ -44,8 +44,8 @@ func healthy() Facts {
 	return f
 }
 
-// machine returns a healthy node.
-func machine(name string) Node {
+// healthyNode returns a node without findings.
+func healthyNode(name string) Node {
 	address := "10.0.1." + name[1:]
 	return Node{
 		Name: name, Agent: true, Member: true, Clock: &Clock{Synchronized: true, By: "chrony", Status: "normal"},
@@ -74,11 +74,11 @@ type symptom struct {
 	harmless func(f *Facts)
 }
 
-// first changes only n1.
-func first(change func(n *Node)) func(*Facts) { return func(f *Facts) { change(&f.Nodes[0]) } }
+// onFirstNode returns a change that affects only n1.
+func onFirstNode(change func(n *Node)) func(*Facts) { return func(f *Facts) { change(&f.Nodes[0]) } }
 
-// configured is a problem in the cluster's files. All nodes report it, and it is shown once.
-func configured(code Code) symptom {
+// configSymptom is a problem in the cluster's files. All nodes report it, and it is shown once.
+func configSymptom(code Code) symptom {
 	report := func(c Code) func(*Facts) {
 		return func(f *Facts) {
 			for i := range f.Nodes {
@@ -101,11 +101,11 @@ func clusterSymptoms() []symptom {
 			"vm:100: on n1 and n2",
 			cluster(func(c *Cluster) { c.Alarms = []string{} }),
 		},
-		reported(NotificationsFail),
-		reported(ConfigUnreadable), reported(RuleIdle), reported(HeartbeatsOff), reported(HeartbeatsMissing),
-		reported(GuestsOrphaned),
+		reportedSymptom(NotificationsFail),
+		reportedSymptom(ConfigUnreadable), reportedSymptom(RuleIdle), reportedSymptom(HeartbeatsOff), reportedSymptom(HeartbeatsMissing),
+		reportedSymptom(GuestsOrphaned),
 		nodeSymptom(HeartbeatLinkDown), nodeSymptom(HeartbeatRejected), nodeSymptom(MigrationNetwork),
-		configured(SettingIgnored), configured(BackupsIgnored), configured(BackupFails), configured(SSHKeyInvalid),
+		configSymptom(SettingIgnored), configSymptom(BackupsIgnored), configSymptom(BackupFails), configSymptom(SSHKeyInvalid),
 		{
 			NotChecked, cluster(func(c *Cluster) {
 				c.Unchecked = []Unchecked{{What: "replication", Why: "no answer"}}
@@ -228,20 +228,20 @@ func clusterSymptoms() []symptom {
 	}
 }
 
-// reported is a symptom that another component has found.
-func reported(c Code) symptom {
+// reportedSymptom is a problem that another component has found.
+func reportedSymptom(c Code) symptom {
 	return symptom{c, func(f *Facts) { f.Cluster.Problems = []Issue{{c, "line 3"}} }, "", "line 3", func(f *Facts) {
 		f.Cluster.Problems = []Issue{}
 	}}
 }
 
 func nodeSymptom(code Code) symptom {
-	report := func(c Code) func(*Facts) { return first(func(n *Node) { n.Issues = []Issue{{c, "details"}} }) }
+	report := func(c Code) func(*Facts) { return onFirstNode(func(n *Node) { n.Issues = []Issue{{c, "details"}} }) }
 	return symptom{code, report(code), "n1", "details", report("of-a-later-release")}
 }
 
 func storeSymptom(c Code) symptom {
-	return symptom{c, first(func(n *Node) { n.Store = &Issue{c, "details"} }), "n1", "details", first(func(*Node) {})}
+	return symptom{c, onFirstNode(func(n *Node) { n.Store = &Issue{c, "details"} }), "n1", "details", onFirstNode(func(*Node) {})}
 }
 
 // crossNodeSymptoms are visible only across several nodes.
@@ -259,7 +259,7 @@ func crossNodeSymptoms() []symptom {
 		}
 	}
 	ahead := func(d time.Duration) func(*Facts) {
-		return first(func(n *Node) { n.Offsets[1].Ahead = d })
+		return onFirstNode(func(n *Node) { n.Offsets[1].Ahead = d })
 	}
 	return []symptom{
 		{
@@ -286,43 +286,45 @@ func crossNodeSymptoms() []symptom {
 }
 
 func machineSymptoms() []symptom {
-	address := func(change func(a *Address)) func(*Facts) { return first(func(n *Node) { change(&n.Addresses[1]) }) }
-	disk := func(change func(d *Disk)) func(*Facts) { return first(func(n *Node) { change(&n.Disks[0]) }) }
+	address := func(change func(a *Address)) func(*Facts) {
+		return onFirstNode(func(n *Node) { change(&n.Addresses[1]) })
+	}
+	disk := func(change func(d *Disk)) func(*Facts) { return onFirstNode(func(n *Node) { change(&n.Disks[0]) }) }
 	certificate := func(change func(c *Certificate)) func(*Facts) {
-		return first(func(n *Node) { change(&n.Certificates[0]) })
+		return onFirstNode(func(n *Node) { change(&n.Certificates[0]) })
 	}
 	return []symptom{
-		{AgentDown, first(func(n *Node) { n.Agent = false }), "n1", "", first(func(*Node) {})},
+		{AgentDown, onFirstNode(func(n *Node) { n.Agent = false }), "n1", "", onFirstNode(func(*Node) {})},
 		storeSymptom(StoreDamaged), storeSymptom(StoreNoSpace), storeSymptom(StoreFull),
 		{
-			AgentStarting, first(func(n *Node) { n.Starting = true }), "n1", "",
-			first(func(n *Node) { n.Agent, n.Starting = false, true }),
+			AgentStarting, onFirstNode(func(n *Node) { n.Starting = true }), "n1", "",
+			onFirstNode(func(n *Node) { n.Agent, n.Starting = false, true }),
 		},
 		{
-			NoCluster, first(func(n *Node) { n.Member = false }), "n1", "",
-			first(func(n *Node) { n.Agent, n.Member = false, false }),
+			NoCluster, onFirstNode(func(n *Node) { n.Member = false }), "n1", "",
+			onFirstNode(func(n *Node) { n.Agent, n.Member = false, false }),
 		},
 		{
-			NotChecked, first(func(n *Node) { n.Unchecked = []Unchecked{{"the clock", "no answer"}} }), "n1",
+			NotChecked, onFirstNode(func(n *Node) { n.Unchecked = []Unchecked{{"the clock", "no answer"}} }), "n1",
 			"the clock: no answer",
-			first(func(n *Node) { n.Unchecked = []Unchecked{} }),
+			onFirstNode(func(n *Node) { n.Unchecked = []Unchecked{} }),
 		},
 		{
-			ClockUnsynchronized, first(func(n *Node) {
+			ClockUnsynchronized, onFirstNode(func(n *Node) {
 				n.Clock.Synchronized, n.Clock.Status = false, "not synchronised"
 			}), "n1", "chrony reports: not synchronised",
-			first(func(n *Node) { n.Clock = nil }),
+			onFirstNode(func(n *Node) { n.Clock = nil }),
 		},
 		{
-			NameWrong, first(func(n *Node) {
+			NameWrong, onFirstNode(func(n *Node) {
 				n.Names = append(n.Names, Name{"n2", []string{"127.0.1.1", "10.0.1.2"}, []string{"10.0.1.2"}})
 			}), "n1",
 			"n2 resolves to 127.0.1.1; the node has 10.0.1.2",
-			first(func(n *Node) { n.Names = append(n.Names, Name{"n2", nil, []string{"10.0.1.2"}}) }),
+			onFirstNode(func(n *Node) { n.Names = append(n.Names, Name{"n2", nil, []string{"10.0.1.2"}}) }),
 		},
 		{
-			DNSUnresponsive, first(func(n *Node) { n.DNSError = "no answer" }), "n1", "no answer",
-			first(func(n *Node) { n.Names = nil }),
+			DNSUnresponsive, onFirstNode(func(n *Node) { n.DNSError = "no answer" }), "n1", "no answer",
+			onFirstNode(func(n *Node) { n.Names = nil }),
 		},
 		{
 			AddressMissing, address(func(a *Address) { *a = Address{Network: a.Network, Address: a.Address} }), "n1",
@@ -339,11 +341,11 @@ func machineSymptoms() []symptom {
 		},
 		{
 			OneNetwork, address(func(a *Address) { a.Subnet = "10.0.1.0/24" }), "n1", "both are in 10.0.1.0/24",
-			first(func(n *Node) { n.Addresses[0].Subnet, n.Addresses[1].Subnet = "", "" }),
+			onFirstNode(func(n *Node) { n.Addresses[0].Subnet, n.Addresses[1].Subnet = "", "" }),
 		},
 		{
 			OneNetwork, address(func(a *Address) { a.Interface = "vmbr0" }), "n1", "both are on vmbr0",
-			first(func(n *Node) { n.Addresses[0].Interface, n.Addresses[1].Interface = "", "" }),
+			onFirstNode(func(n *Node) { n.Addresses[0].Interface, n.Addresses[1].Interface = "", "" }),
 		},
 		{
 			DiskFails, disk(func(d *Disk) { d.Failed = "input/output error" }), "n1",
@@ -389,132 +391,132 @@ func machineSymptoms() []symptom {
 	}
 }
 
-// guestSymptoms concern what guests need from a node.
+// guestSymptoms concern what guests need from a node, such as QEMU and the guard (the node's self-fencing daemon).
 func guestSymptoms() []symptom {
 	return []symptom{
 		{
-			StorageLost, first(func(n *Node) {
+			StorageLost, onFirstNode(func(n *Node) {
 				n.Storages[0] = Storage{Name: "nas", Failed: "not mounted", Total: 100}
 			}), "n1", "nas: not mounted",
-			first(func(n *Node) { n.Storages = nil }),
+			onFirstNode(func(n *Node) { n.Storages = nil }),
 		},
 		{
-			CephFails, first(func(n *Node) { n.Ceph = &Ceph{Reasons: []string{"no monitor answers"}} }), "n1",
+			CephFails, onFirstNode(func(n *Node) { n.Ceph = &Ceph{Reasons: []string{"no monitor answers"}} }), "n1",
 			"no monitor answers",
-			first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_WARN"} }),
+			onFirstNode(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_WARN"} }),
 		},
 		{
-			CephFilling, first(func(n *Node) {
+			CephFilling, onFirstNode(func(n *Node) {
 				n.Ceph = &Ceph{Health: "HEALTH_WARN", SpaceWarnings: []string{"1 nearfull osd(s)"}}
 			}), "n1", "1 nearfull osd(s)",
-			first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_WARN", Reasons: []string{"1 osds down"}} }),
+			onFirstNode(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_WARN", Reasons: []string{"1 osds down"}} }),
 		},
 		{
-			CephWarns, first(func(n *Node) {
+			CephWarns, onFirstNode(func(n *Node) {
 				n.Ceph = &Ceph{Health: "HEALTH_WARN", Reasons: []string{"1 osds down", "noout is set"}}
 			}), "n1",
-			"1 osds down; noout is set", first(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_OK"} }),
+			"1 osds down; noout is set", onFirstNode(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_OK"} }),
 		},
-		{OtherGeneration, first(func(n *Node) { n.Rivals = []string{"n3"} }), "n1", "node n3", first(func(*Node) {})},
+		{OtherGeneration, onFirstNode(func(n *Node) { n.Rivals = []string{"n3"} }), "n1", "node n3", onFirstNode(func(*Node) {})},
 		{
 			NodeLost, func(f *Facts) {
 				f.Cluster.Members[2].Online, f.Cluster.Members[2].Lost, f.Nodes = false, true, f.Nodes[:2]
 			}, "n3", "", func(f *Facts) { f.Cluster.Members[2].Online, f.Nodes = false, f.Nodes[:2] },
 		},
-		{FirewallFailed, first(func(n *Node) { n.Firewall = "no nft" }), "n1", "no nft", first(func(*Node) {})},
+		{FirewallFailed, onFirstNode(func(n *Node) { n.Firewall = "no nft" }), "n1", "no nft", onFirstNode(func(*Node) {})},
 		{
-			NetworkFailed, first(func(n *Node) { n.Networks = []string{"no dnsmasq"} }), "n1", "no dnsmasq",
-			first(func(*Node) {}),
+			NetworkFailed, onFirstNode(func(n *Node) { n.Networks = []string{"no dnsmasq"} }), "n1", "no dnsmasq",
+			onFirstNode(func(*Node) {}),
 		},
 		{
-			GuestsCutOff, first(func(n *Node) { n.NoUplink = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier",
-			first(func(*Node) {}),
+			GuestsCutOff, onFirstNode(func(n *Node) { n.NoUplink = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier",
+			onFirstNode(func(*Node) {}),
 		},
 		{
-			QEMUMissing, first(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program",
-			first(func(n *Node) { n.QEMU.Accel = "tcg" }),
+			QEMUMissing, onFirstNode(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program",
+			onFirstNode(func(n *Node) { n.QEMU.Accel = "tcg" }),
 		},
 		{
-			QEMUDefect, first(func(n *Node) { n.AddGuestQEMU(100, qemubug.Parse("10.0.2")) }), "n1",
-			"guest 100: still on QEMU 10.0.2", first(func(n *Node) { n.AddGuestQEMU(100, qemubug.Parse("10.0.13")) }),
+			QEMUDefect, onFirstNode(func(n *Node) { n.AddGuestQEMU(100, qemubug.Parse("10.0.2")) }), "n1",
+			"guest 100: still on QEMU 10.0.2", onFirstNode(func(n *Node) { n.AddGuestQEMU(100, qemubug.Parse("10.0.13")) }),
 		},
 		{
-			QEMUWorkaround, first(func(n *Node) { n.AddDefect(100, QEMUWorkaround, "no I/O thread") }), "n1",
-			"guest 100: no I/O thread", first(func(*Node) {}),
+			QEMUWorkaround, onFirstNode(func(n *Node) { n.AddDefect(100, QEMUWorkaround, "no I/O thread") }), "n1",
+			"guest 100: no I/O thread", onFirstNode(func(*Node) {}),
 		},
 		{
-			QEMUOld, first(func(n *Node) { n.QEMU.Version = "10.0.2" }), "n1", qemubug.Parse("10.0.2").Check().Error(),
-			first(func(n *Node) { n.QEMU.Version = "10.0.11" }),
+			QEMUOld, onFirstNode(func(n *Node) { n.QEMU.Version = "10.0.2" }), "n1", qemubug.Parse("10.0.2").Check().Error(),
+			onFirstNode(func(n *Node) { n.QEMU.Version = "10.0.11" }),
 		},
 		{
-			KVMMissing, first(func(n *Node) { n.QEMU.Accel, n.QEMU.Reason = "tcg", "there is no /dev/kvm" }), "n1",
+			KVMMissing, onFirstNode(func(n *Node) { n.QEMU.Accel, n.QEMU.Reason = "tcg", "there is no /dev/kvm" }), "n1",
 			"there is no /dev/kvm",
-			first(func(n *Node) { n.QEMU = nil }),
+			onFirstNode(func(n *Node) { n.QEMU = nil }),
 		},
 		{
-			KVMUndecided, first(func(n *Node) { n.QEMU.Accel, n.QEMU.Undecided, n.QEMU.Reason = "", true, "slow" }),
+			KVMUndecided, onFirstNode(func(n *Node) { n.QEMU.Accel, n.QEMU.Undecided, n.QEMU.Reason = "", true, "slow" }),
 			"n1", "slow",
-			first(func(*Node) {}),
+			onFirstNode(func(*Node) {}),
 		},
-		{VhostMissing, first(func(n *Node) { n.QEMU.Vhost = &Vhost{0, 509} }), "n1", "", first(func(*Node) {})},
+		{VhostMissing, onFirstNode(func(n *Node) { n.QEMU.Vhost = &Vhost{0, 509} }), "n1", "", onFirstNode(func(*Node) {})},
 		{
-			VhostRegions, first(func(n *Node) { n.QEMU.Vhost = &Vhost{64, 509} }), "n1", "max_mem_regions is 64",
-			first(func(n *Node) { n.QEMU.Vhost = &Vhost{509, 509} }),
+			VhostRegions, onFirstNode(func(n *Node) { n.QEMU.Vhost = &Vhost{64, 509} }), "n1", "max_mem_regions is 64",
+			onFirstNode(func(n *Node) { n.QEMU.Vhost = &Vhost{509, 509} }),
 		},
 		{
-			GuestIOHeld, first(func(n *Node) {
+			GuestIOHeld, onFirstNode(func(n *Node) {
 				n.DiskFaults = []Defect{{Issue{GuestIOHeld, "mp0"}, []model.VMID{200}}}
 			}),
-			"n1", "guest 200: mp0", first(func(*Node) {}),
+			"n1", "guest 200: mp0", onFirstNode(func(*Node) {}),
 		},
 		{
-			GuestReadOnly, first(func(n *Node) {
+			GuestReadOnly, onFirstNode(func(n *Node) {
 				n.DiskFaults = []Defect{{Issue{GuestReadOnly, "mp1"}, []model.VMID{200}}}
 			}),
-			"n1", "guest 200: mp1", first(func(*Node) {}),
+			"n1", "guest 200: mp1", onFirstNode(func(*Node) {}),
 		},
 		{
 			DiskSetAside,
-			first(func(n *Node) { n.SetAside = []Volume{{"tank:vm-100-lost-7-disk-0", 8 << 30, 4 << 20}} }), "n1",
+			onFirstNode(func(n *Node) { n.SetAside = []Volume{{"tank:vm-100-lost-7-disk-0", 8 << 30, 4 << 20}} }), "n1",
 			"tank:vm-100-lost-7-disk-0 (8.0 GiB, uses 4.0 MiB); " +
 				"'sauh storage free tank:vm-100-lost-7-disk-0 --node n1' deletes it",
-			first(func(n *Node) { n.SetAside = nil }),
+			onFirstNode(func(n *Node) { n.SetAside = nil }),
 		},
-		{KSMMissing, first(func(n *Node) { n.KSM.Available = false }), "n1", "", first(func(n *Node) { n.KSM = nil })},
+		{KSMMissing, onFirstNode(func(n *Node) { n.KSM.Available = false }), "n1", "", onFirstNode(func(n *Node) { n.KSM = nil })},
 		{
-			ContainersFail, first(func(n *Node) { n.Containers = &Containers{Total: 1, Missing: "no LXC"} }), "n1",
+			ContainersFail, onFirstNode(func(n *Node) { n.Containers = &Containers{Total: 1, Missing: "no LXC"} }), "n1",
 			"no LXC",
-			first(func(n *Node) { n.Containers = &Containers{Total: 1} }),
+			onFirstNode(func(n *Node) { n.Containers = &Containers{Total: 1} }),
 		},
 		{
-			LXCMissing, first(func(n *Node) { n.Containers = &Containers{Missing: "no LXC"} }), "n1", "no LXC",
-			first(func(*Node) {}),
+			LXCMissing, onFirstNode(func(n *Node) { n.Containers = &Containers{Missing: "no LXC"} }), "n1", "no LXC",
+			onFirstNode(func(*Node) {}),
 		},
 		{
-			AppArmorMissing, first(func(n *Node) { n.Containers = &Containers{Count: 1, Total: 1} }), "n1", "",
-			first(func(n *Node) { n.Containers = &Containers{Count: 1, Total: 1, AppArmor: true} }),
+			AppArmorMissing, onFirstNode(func(n *Node) { n.Containers = &Containers{Count: 1, Total: 1} }), "n1", "",
+			onFirstNode(func(n *Node) { n.Containers = &Containers{Count: 1, Total: 1, AppArmor: true} }),
 		},
-		{LVMUnfiltered, first(func(n *Node) { n.LVMUnfiltered = true }), "n1", "", first(func(*Node) {})},
-		{GuardDown, first(func(n *Node) { n.Guard = &Guard{} }), "n1", "", first(func(n *Node) { n.Guard = nil })},
+		{LVMUnfiltered, onFirstNode(func(n *Node) { n.LVMUnfiltered = true }), "n1", "", onFirstNode(func(*Node) {})},
+		{GuardDown, onFirstNode(func(n *Node) { n.Guard = &Guard{} }), "n1", "", onFirstNode(func(n *Node) { n.Guard = nil })},
 		{
-			GuardWeak, first(func(n *Node) { n.Guard.Weak = []string{"it is not locked into memory"} }), "n1",
-			"it is not locked into memory", first(func(*Node) {}),
+			GuardWeak, onFirstNode(func(n *Node) { n.Guard.Weak = []string{"it is not locked into memory"} }), "n1",
+			"it is not locked into memory", onFirstNode(func(*Node) {}),
 		},
 		{
 			GuardResets,
-			first(func(n *Node) {
+			onFirstNode(func(n *Node) {
 				n.Guard.CannotBlock, n.Storages = "no BPF", []Storage{{Name: "ceph", NeedsBlock: true}}
 			}),
 			"n1", "no BPF",
-			first(func(n *Node) { n.Guard.CannotBlock, n.Storages = "no BPF", []Storage{{Name: "local"}} }),
+			onFirstNode(func(n *Node) { n.Guard.CannotBlock, n.Storages = "no BPF", []Storage{{Name: "local"}} }),
 		},
 		{
-			WatchdogNone, first(func(n *Node) { n.Guard.Grade = "none" }), "n1", "",
-			first(func(n *Node) { n.Guard.Grade = "software" }),
+			WatchdogNone, onFirstNode(func(n *Node) { n.Guard.Grade = "none" }), "n1", "",
+			onFirstNode(func(n *Node) { n.Guard.Grade = "software" }),
 		},
 		{
-			WatchdogSoft, first(func(n *Node) { n.Guard.Grade = "software" }), "n1", "",
-			first(func(n *Node) { n.Guard.Grade = "hardware" }),
+			WatchdogSoft, onFirstNode(func(n *Node) { n.Guard.Grade = "software" }), "n1", "",
+			onFirstNode(func(n *Node) { n.Guard.Grade = "hardware" }),
 		},
 	}
 }
@@ -527,7 +529,7 @@ func find(all []Finding, c Code) *Finding {
 }
 
 func TestHealthyClusterHasNoFindings(t *testing.T) {
-	if got := Evaluate(healthy()); len(got) > 0 {
+	if got := Evaluate(healthyCluster()); len(got) > 0 {
 		t.Errorf("%+v", got)
 	}
 }
@@ -535,7 +537,7 @@ func TestHealthyClusterHasNoFindings(t *testing.T) {
 func TestEachProblemIsFoundOnlyWhenPresent(t *testing.T) {
 	for _, s := range symptoms() {
 		t.Run(string(s.code), func(t *testing.T) {
-			faulty, harmless := healthy(), healthy()
+			faulty, harmless := healthyCluster(), healthyCluster()
 			s.faulty(&faulty)
 			s.harmless(&harmless)
 			got := find(Evaluate(faulty), s.code)
@@ -571,7 +573,7 @@ func TestEveryProblemHasSymptom(t *testing.T) {
 }
 
 func TestFindingsAreMergedAndSortedBySeverity(t *testing.T) {
-	f := healthy()
+	f := healthyCluster()
 	for i := range f.Nodes {
 		f.Nodes[i].Guard.Grade = "none"
 		f.Nodes[i].KSM.Available = false
@@ -603,11 +605,11 @@ func TestRemedyDependsOnClusterState(t *testing.T) {
 			f.Cluster.Quorate, f.Cluster.Members[2].Online, f.Nodes = false, false, f.Nodes[:2]
 		}, NodeOff, "sauh cluster recover", "sauh cluster remove"},
 		"three nodes need no witness": {func(f *Facts) { f.Cluster.Online = 2 }, VotesTight, "back online", "witness"},
-		"a removed node joins again": {first(func(n *Node) {
+		"a removed node joins again": {onFirstNode(func(n *Node) {
 			n.Member, n.Former = false, "was removed from cluster demo"
 		}), NoCluster, "sauh cluster join", "sauh cluster create"},
 	} {
-		f := healthy()
+		f := healthyCluster()
 		c.change(&f)
 		if got := find(Evaluate(f), c.code); got == nil || !strings.Contains(got.Remedy, c.want) ||
 			strings.Contains(got.Remedy, c.not) {

@@ -15,7 +15,7 @@ const (
 	// maxClockSkew is the offset at which logs of different nodes can no longer be correlated. chrony stays within a
 	// thousandth of it; a node whose clock is off by 2 s may not join.
 	maxClockSkew = 500 * time.Millisecond
-	// slowPath is a tenth of the store's heartbeat interval.
+	// slowPath is a tenth of the heartbeat interval of the store (the cluster's etcd).
 	slowPath = 10 * time.Millisecond
 	// slowDisk is the log latency that etcd recommends, plus a margin for a busy disk.
 	slowDisk = 25 * time.Millisecond
@@ -62,7 +62,8 @@ func Evaluate(f Facts) []Finding {
 	return out.sorted()
 }
 
-// downgradeForLab turns the warnings about what a lab's nodes cannot have into notes.
+// downgradeForLab turns into notes the warnings about features that the nodes of a lab (a simulated cluster on one
+// host) cannot have.
 func (f findings) downgradeForLab() {
 	usual := []Code{ClockUnsynchronized, DNSUnresponsive, KVMMissing, VhostMissing, GuardWeak, AppArmorMissing}
 	for i := range f {

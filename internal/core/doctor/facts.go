@@ -4,8 +4,8 @@ import "time"
 
 // Facts are the results of the checks. Any part may be missing.
 type Facts struct {
-	// Cluster is the queried node's view of the cluster. It is nil if that node is not a member or its agent is not
-	// running.
+	// Cluster is the queried node's view of the cluster. It is nil if that node is not a member or its agent (Sauh's
+	// per-node daemon) is not running.
 	Cluster *Cluster
 	// Nodes are the nodes that ran their own checks.
 	Nodes []Node
@@ -100,7 +100,7 @@ type Node struct {
 	Member bool `json:"member"`
 	// Starting is set while its agent is rejoining or leaving the cluster.
 	Starting bool `json:"starting,omitempty"`
-	// Lab is set if the node runs in a lab, on one host with the others.
+	// Lab is set if the node runs in a lab, a simulated cluster on one host.
 	Lab bool `json:"lab,omitempty"`
 	// Former describes how the node lost its membership, if it did not leave on request.
 	Former string `json:"former,omitempty"`
@@ -123,10 +123,10 @@ type Node struct {
 	Guard        *Guard        `json:"guard,omitempty"`
 	KSM          *KSM          `json:"ksm,omitempty"`
 	Certificates []Certificate `json:"certificates,omitempty"`
-	// Store is what is wrong with the node's copy of the configuration store, or nil.
+	// Store is what is wrong with the node's copy of the configuration store (the cluster's etcd), or nil.
 	Store *Issue `json:"store,omitempty"`
-	// Rivals are the nodes that respond as members of another generation of the cluster, that is, from before or after
-	// a `sauh cluster recover` or `restore`.
+	// OtherGenerationNodes are the nodes that respond as members of another generation of the cluster. Each `sauh
+	// cluster recover` or `restore` begins a new generation, and nodes that missed it keep the old one.
 	Rivals []string `json:"rivals,omitempty"`
 	// LVMUnfiltered is set if the node has both OpenZFS and LVM, and LVM scans zvols.
 	LVMUnfiltered bool `json:"lvm_unfiltered,omitempty"`
@@ -240,8 +240,9 @@ type Storage struct {
 	Total  int64  `json:"total,omitempty"`
 	// Available is the free space in bytes.
 	Available int64 `json:"available,omitempty"`
-	// NeedsBlock means that when the lease expires, the guard must block the network connections of guests on this
-	// storage to stop late writes, or else reset the node.
+	// NeedsBlock means that the storage can receive late writes, which arrive after their guest was frozen or killed.
+	// When the node's HA lease expires, the guard (the node's self-fencing daemon) must therefore block the network
+	// connections of guests on this storage, or else reset the node.
 	NeedsBlock bool `json:"needs_block,omitempty"`
 	// Took is the latency, as in Disk.
 	Took time.Duration `json:"took_ns,omitempty"`
@@ -281,7 +282,8 @@ type KSM struct {
 	Available bool `json:"there"`
 }
 
-// Guard is the fencing guard of the node.
+// Guard is the state of the guard, the node's self-fencing daemon, which holds the watchdog and freezes HA-managed
+// guests when the node's lease expires.
 type Guard struct {
 	Responds bool   `json:"answers"`
 	Grade    string `json:"grade,omitempty"` // of its watchdog: hardware, software or none

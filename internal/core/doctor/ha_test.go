@@ -24,7 +24,7 @@ func haSymptoms() []symptom {
 }
 
 func TestUnprotectedGuestsAreGroupedByCauseAndReportedOnce(t *testing.T) {
-	f := healthy()
+	f := healthyCluster()
 	f.Cluster.Tolerance = &Tolerance{Failed: []string{"n1"}, Unplaceable: []string{"vm:100"}}
 	for id := range model.VMID(1000) {
 		v := Verdict{SID: (100 + id).SID(), Reason: "no quorum"}

@@ -5,8 +5,9 @@ import (
 	"testing"
 )
 
+// A lab is a simulated cluster on one host, in which some warnings are expected.
 func TestLabDowngradesOnlyItsUsualWarnings(t *testing.T) {
-	f := healthy()
+	f := healthyCluster()
 	f.Nodes[0].DNSError, f.Nodes[0].Firewall = "no route", "nft failed"
 	for _, lab := range []bool{false, true} {
 		for i := range f.Nodes {

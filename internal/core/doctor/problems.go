@@ -21,7 +21,9 @@ func (s Severity) rank() int { return slices.Index([]Severity{Error, Warning, No
 // Code is the machine-readable name of a problem. It is stable across releases, so some codes keep older words.
 type Code string
 
-// The problem codes; [Problems] describes them.
+// The problem codes; [Problems] describes them. In their names and texts, the agent is Sauh's per-node daemon, the
+// guard is the node's self-fencing daemon, and the store is the cluster's etcd. A new generation of the cluster begins
+// with each `sauh cluster recover` or `restore`.
 const (
 	AgentDown           Code = "agent-down"
 	AgentStarting       Code = "agent-starting"

@@ -80,7 +80,8 @@ func NodeRuleset(cluster *File, n Node) string {
 		b.chain(c.hook, func() {
 			b.line(2, "type filter hook %s priority filter; policy accept;", c.hook)
 			b.line(2, "%cifname \"lo\" accept", c.way[0])
-			// This comes before all rules, so that no rule can cost the cluster its quorum or a node its lease.
+			// Traffic between members is accepted before all rules, so that no rule can cost the cluster its quorum or
+			// a node its HA lease.
 			for _, m := range addresses(c.peer, is, merge(members)) {
 				b.line(2, "%saccept", m)
 			}

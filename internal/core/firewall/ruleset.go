@@ -32,7 +32,8 @@ type Guest struct {
 	// File is its firewall file. If it is unknown (nil), no new connection passes.
 	File *File
 	NICs []NIC
-	// Arrived is set if the guest recently migrated from another node, which tracked its connections.
+	// Arrived is set if the guest recently migrated from another node, so that this node has not tracked its open
+	// connections.
 	Arrived bool
 }
 

@@ -227,7 +227,7 @@ func quoted(guests []Guest, field func(NIC) string) (out []string) {
 }
 
 // IDMap is the name of the map in the bridge table that lists the NICs' IDs. No rule uses it. It lets a restarted agent
-// keep the IDs, and with them the connections.
+// (Sauh's per-node daemon) keep the IDs, and with them the connections.
 const IDMap = "nics"
 
 // Identity distinguishes a NIC from an earlier one with the same tap.

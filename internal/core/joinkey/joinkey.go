@@ -31,7 +31,7 @@ func (k Key) Encode() string {
 }
 
 // pasted matches a key without white space, in quotes or in a plain join command. Other commands do not match, because
-// their options, or joining as a witness, would be lost.
+// their options would be lost, such as joining as a witness (a node that only votes).
 var pasted = regexp.MustCompile(
 	"^(?:echo|sauhclusterjoin)?[\"'`]*" + prefix + "([^\"'`.|]*)[\"'`.]*(?:[|]sauhclusterjoin-)?$")
 

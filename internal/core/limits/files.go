@@ -32,8 +32,9 @@ type rule struct {
 	remedy string
 }
 
-// CheckFile refuses a change that makes the file under a store key exceed a limit. A file that already exceeds one can
-// be changed as long as that count does not grow. Errors: model.ErrInvalid.
+// CheckFile refuses a change that makes a configuration file exceed a limit. key is the file's key in the store (the
+// cluster's etcd). A file that already exceeds a limit can be changed as long as that count does not grow. Errors:
+// model.ErrInvalid.
 func CheckFile(key string, old, next []byte) error {
 	name, isFile := strings.CutPrefix(key, model.ConfigPrefix)
 	if !isFile {

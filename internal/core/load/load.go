@@ -25,7 +25,8 @@ const (
 	// after refreshInterval.
 	minPublishInterval = 10 * time.Second
 	refreshInterval    = 2 * time.Minute
-	// staleAfter is the age, measured by the node's renewals, at which its record expires: two refreshes were missed.
+	// staleAfter is the age at which a record expires, because two refreshes were missed. It is measured by the
+	// timestamps of the node's lease renewals.
 	staleAfter = 5 * time.Minute
 	// A change is published if it exceeds both the absolute threshold (CPUs or MiB) and this fraction of the published
 	// value.
@@ -40,7 +41,7 @@ type Use struct {
 	MemoryMiB int64   `json:"mem"`
 }
 
-// Record is a node's last published measurement, stored as JSON under ha/load/<node>.
+// Record is a node's last published measurement, stored as JSON under ha/load/<node> in the store (the cluster's etcd).
 type Record struct {
 	BootID string `json:"boot_id"`
 	// At is the time of the measurement in microseconds of the node's boot clock, like model.Live.Seq.
@@ -70,7 +71,7 @@ func (stored Record) NeedsUpdate(current Record) bool {
 	return false
 }
 
-// Valid reports whether the record still applies, given its node's liveness record.
+// Valid reports whether the record still applies, given its node's liveness record (its latest lease renewal).
 func (stored Record) Valid(l model.Live) bool {
 	return stored.BootID != "" && stored.BootID == l.BootID && !l.Fenced && micros(l.Seq)-micros(stored.At) < staleAfter
 }

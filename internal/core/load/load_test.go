@@ -26,8 +26,8 @@ func newNode() *node {
 	}
 }
 
-// pass advances time in steps of Interval, during which the host and the guests use the given numbers of CPUs.
-func (n *node) pass(d time.Duration, host float64, guests map[model.VMID]float64) {
+// advance advances time in steps of Interval, during which the host and the guests use the given numbers of CPUs.
+func (n *node) advance(d time.Duration, host float64, guests map[model.VMID]float64) {
 	for end := n.now + d; n.now < end; {
 		n.now += Interval
 		n.r.Node.CPU += time.Duration(host * float64(Interval))
@@ -57,7 +57,7 @@ type use = map[model.VMID]float64
 
 func TestSingleReadingProducesNoRecord(t *testing.T) {
 	n := newNode()
-	n.pass(Interval, 1, use{100: 1})
+	n.advance(Interval, 1, use{100: 1})
 	if r, ok := n.m.Record("boot"); ok {
 		t.Errorf("got %+v", r)
 	}
@@ -65,7 +65,7 @@ func TestSingleReadingProducesNoRecord(t *testing.T) {
 
 func TestSteadyLoadIsKnownAfterTwoReadings(t *testing.T) {
 	n := newNode()
-	n.pass(2*Interval, 0.25, use{100: 1.5, 101: 0})
+	n.advance(2*Interval, 0.25, use{100: 1.5, 101: 0})
 	want := Record{
 		BootID: "boot", At: 110_000_000, Overhead: Use{0.25, 1000 - 512},
 		Guests: map[model.VMID]Use{100: {1.5, 256}, 101: {0, 256}},
@@ -77,12 +77,12 @@ func TestSteadyLoadIsKnownAfterTwoReadings(t *testing.T) {
 
 func TestChangeIsSmoothedOverMinutes(t *testing.T) {
 	n := newNode()
-	n.pass(10*Interval, 0, use{100: 0})
+	n.advance(10*Interval, 0, use{100: 0})
 	for _, step := range []struct {
 		after    time.Duration
 		min, max float64
 	}{{Interval, 0.05, 0.1}, {55 * sec, 0.6, 0.65}, {2 * time.Minute, 0.94, 0.96}} {
-		n.pass(step.after, 0, use{100: 1})
+		n.advance(step.after, 0, use{100: 1})
 		if got := n.record(t).Guests[100].CPU; got < step.min || got > step.max {
 			t.Errorf("after %s more: %v, want %v to %v", step.after, got, step.min, step.max)
 		}
@@ -101,16 +101,16 @@ func TestSmoothingIsIndependentOfSampleRate(t *testing.T) {
 
 func TestNewGuestNeedsTwoReadings(t *testing.T) {
 	n := newNode()
-	n.pass(2*Interval, 0, use{})
-	n.pass(Interval, 0, use{100: 1})
+	n.advance(2*Interval, 0, use{})
+	n.advance(Interval, 0, use{100: 1})
 	if r := n.record(t); len(r.Guests) != 0 {
 		t.Errorf("got %+v", r)
 	}
-	n.pass(Interval, 0, use{100: 1})
+	n.advance(Interval, 0, use{100: 1})
 	if got := n.record(t).Guests[100].CPU; got != 1 {
 		t.Errorf("got %v", got)
 	}
-	n.pass(Interval, 0, use{})
+	n.advance(Interval, 0, use{})
 	if r := n.record(t); len(r.Guests) != 0 {
 		t.Errorf("a stopped guest is still reported: %+v", r)
 	}
@@ -118,13 +118,13 @@ func TestNewGuestNeedsTwoReadings(t *testing.T) {
 
 func TestMigratedGuestKeepsItsAverage(t *testing.T) {
 	n := newNode()
-	n.pass(2*Interval, 0, use{})
+	n.advance(2*Interval, 0, use{})
 	n.r.Previous = map[model.VMID]Use{100: {0.5, 300}}
-	n.pass(Interval, 0, use{100: 2})
+	n.advance(Interval, 0, use{100: 2})
 	if got, want := n.record(t).Guests[100], (Use{0.5, 256}); got != want {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
-	n.pass(Interval, 0, use{100: 2})
+	n.advance(Interval, 0, use{100: 2})
 	if got := n.record(t).Guests[100].CPU; got < 0.6 || got > 0.65 {
 		t.Errorf("got %v", got)
 	}
@@ -132,7 +132,7 @@ func TestMigratedGuestKeepsItsAverage(t *testing.T) {
 
 func TestCounterResetDoesNotDistortLoad(t *testing.T) {
 	n := newNode()
-	n.pass(3*Interval, 0.5, use{100: 1})
+	n.advance(3*Interval, 0.5, use{100: 1})
 	n.r.Guests = map[model.VMID]Counter{100: {}}
 	n.r.Node.CPU += 20 * sec
 	n.m.Read(n.now+Interval, n.r)

@@ -28,7 +28,7 @@ func TestKSMFollowsAvailableMemory(t *testing.T) {
 	const gib = 1024
 	var m memory.KSM
 	for _, step := range []struct {
-		says      string
+		name      string
 		available int64
 		guests    int64
 		pages     int
@@ -46,7 +46,7 @@ func TestKSMFollowsAvailableMemory(t *testing.T) {
 	} {
 		m = m.Next(memory.Reading{TotalMiB: 64 * gib, AvailableMiB: step.available, GuestsMiB: step.guests})
 		if m.Pages != step.pages || (m.Sleep == 20*time.Millisecond) != (step.pages > 0) {
-			t.Errorf("%s: got %+v, want %d pages", step.says, m, step.pages)
+			t.Errorf("%s: got %+v, want %d pages", step.name, m, step.pages)
 		}
 	}
 }

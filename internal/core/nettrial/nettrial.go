@@ -1,8 +1,11 @@
 // Package nettrial decides whether a node keeps a new network configuration or rolls it back. It has no clock and does
-// no I/O: the caller reloads, probes, and reports what it sees to [Trial.Step].
+// no I/O: the caller reloads, checks connectivity with probes, and reports what it sees to [Trial.Step].
+//
+// A node may run HA-managed guests only while it holds a lease, which it renews in the store (the cluster's etcd). When
+// the lease runs out, the guard (the node's self-fencing daemon) freezes those guests.
 //
 // Invariant: if HA-managed guests depend on the node, the rollback begins early enough to restore the old configuration
-// and to renew the lease before the guard freezes guests. A node that keeps renewing over its other network can wait
+// and to renew the lease before the guard freezes them. A node that keeps renewing over its other network can wait
 // longer.
 package nettrial
 

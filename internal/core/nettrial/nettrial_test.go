@@ -19,14 +19,15 @@ const (
 	never = time.Hour
 )
 
-// world is a node whose reload ends, whose probes succeed and whose lease is renewed again from the given times on.
-type world struct {
+// scenario is a simulated node. Its fields are the times from which the reload has ended, the connectivity probes
+// succeed, and the node's HA lease is renewed again.
+type scenario struct {
 	nettrial.Conditions
 	reload, probes, store time.Duration
 	err                   error
 }
 
-func (w world) run(trial *nettrial.Trial) (nettrial.Verdict, nettrial.Observation) {
+func (w scenario) run(trial *nettrial.Trial) (nettrial.Verdict, nettrial.Observation) {
 	deadline := w.LeaseLeft
 	for now := time.Duration(0); ; now += tick {
 		if now >= w.store && now%w.Lease.Renew == 0 {
@@ -55,25 +56,25 @@ func TestVerdicts(t *testing.T) {
 	}
 	ha := node(true, 10*s, 0)
 	for name, tc := range map[string]struct {
-		world
+		scenario
 		rollback string
 		at       time.Duration
 	}{
-		"a harmless change":      {world{ha, s, 0, 0, nil}, "", 2 * s},
-		"LACP on one network":    {world{ha, s, 8 * s, 0, nil}, "", 9 * s},
-		"a short outage of both": {world{ha, s, 3 * s, 3 * s, nil}, "", 4 * s},
-		"one network lost":       {world{ha, s, never, 0, nil}, "no connection to n2 after 11s", 11 * s},
+		"a harmless change":      {scenario{ha, s, 0, 0, nil}, "", 2 * s},
+		"LACP on one network":    {scenario{ha, s, 8 * s, 0, nil}, "", 9 * s},
+		"a short outage of both": {scenario{ha, s, 3 * s, 3 * s, nil}, "", 4 * s},
+		"one network lost":       {scenario{ha, s, never, 0, nil}, "no connection to n2 after 11s", 11 * s},
 		"both networks lost": {
-			world{ha, s, never, never, nil}, "n2, and the node's lease had only 4.5s", 11 * s / 2,
+			scenario{ha, s, never, never, nil}, "n2, and the node's lease had only 4.5s", 11 * s / 2,
 		},
-		"only the store lost":         {world{ha, s, 0, never, nil}, "could not renew", 11 * s / 2},
-		"a failed reload":             {world{ha, s, 0, 0, errors.New("no such port")}, "failed: no such port", s},
-		"a hung reload, disconnected": {world{ha, never, never, never, nil}, "had not finished", 11 * s / 2},
-		"a hung reload, connected":    {world{ha, never, 0, 0, nil}, "had not finished after 20s", 20 * s},
-		"STP without a longer wait":   {world{node(false, 10*s, 0), s, 30 * s, 30 * s, nil}, "lease", 11 * s / 2},
-		"STP with a longer wait":      {world{node(false, 10*s, 60*s), s, 30 * s, 30 * s, nil}, "", 31 * s},
-		"a longer wait and HA guests": {world{node(true, 10*s, 60*s), s, 30 * s, 30 * s, nil}, "lease", 11 * s / 2},
-		"repair of an isolated node":  {world{node(true, -s, 0), s, 0, never, nil}, "", 2 * s},
+		"only the store lost":         {scenario{ha, s, 0, never, nil}, "could not renew", 11 * s / 2},
+		"a failed reload":             {scenario{ha, s, 0, 0, errors.New("no such port")}, "failed: no such port", s},
+		"a hung reload, disconnected": {scenario{ha, never, never, never, nil}, "had not finished", 11 * s / 2},
+		"a hung reload, connected":    {scenario{ha, never, 0, 0, nil}, "had not finished after 20s", 20 * s},
+		"STP without a longer wait":   {scenario{node(false, 10*s, 0), s, 30 * s, 30 * s, nil}, "lease", 11 * s / 2},
+		"STP with a longer wait":      {scenario{node(false, 10*s, 60*s), s, 30 * s, 30 * s, nil}, "", 31 * s},
+		"a longer wait and HA guests": {scenario{node(true, 10*s, 60*s), s, 30 * s, 30 * s, nil}, "lease", 11 * s / 2},
+		"repair of an isolated node":  {scenario{node(true, -s, 0), s, 0, never, nil}, "", 2 * s},
 	} {
 		trial, err := nettrial.New(tc.Conditions)
 		if err != nil {
@@ -92,7 +93,7 @@ func TestARollbackLeavesTimeBeforeGuestsFreeze(t *testing.T) {
 			return tick * time.Duration(rapid.IntRange(0, int(most/tick)).Draw(t, name))
 		}
 		p, _ := lease.Profile(rapid.SampledFrom([]string{lease.ProfileDefault, lease.ProfileFast}).Draw(t, "profile"))
-		w := world{
+		w := scenario{
 			Lease: p, LeaseLeft: p.Lease - draw("age", p.Lease/2), CheckTook: draw("check", 3*s),
 			Wait:     draw("wait", 60*s),
 			Critical: true,
@@ -122,7 +123,7 @@ func TestASlowNodeMayChangeItsNetworkOnlyWithoutHAGuests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if v, _ := (world{Conditions: c, reload: 6 * s, probes: 7 * s, store: 7 * s}).run(trial); !v.Keep {
+	if v, _ := (scenario{Conditions: c, reload: 6 * s, probes: 7 * s, store: 7 * s}).run(trial); !v.Keep {
 		t.Errorf("without: got %+v", v)
 	}
 }

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// historyWait is how long the manager has to add a fencing to the failover history, which has the details.
+	// historyWait is how long the HA manager has to add a fencing to the failover history, which has the details.
 	historyWait = 5 * time.Second
 	// listedGuests keeps a failover's message readable.
 	listedGuests = 50
@@ -167,7 +167,8 @@ func problem(code doctor.Code) doctor.Problem {
 	return all[slices.IndexFunc(all, func(p doctor.Problem) bool { return p.Code == code })]
 }
 
-// uncheckedRetention is how long an error of a node is remembered while that node cannot be checked completely.
+// uncheckedRetention is how long an error of a node is remembered while `sauh doctor` cannot check that node
+// completely.
 const uncheckedRetention = 24 * time.Hour
 
 // DoctorErrors reports the errors of one run of `sauh doctor`, which examined nodes. An error is reported if another
@@ -196,7 +197,7 @@ func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.D
 	r.Keep = func(key string) time.Duration {
 		node, _, _ := strings.Cut(key, "/")
 		i := slices.IndexFunc(nodes, func(n doctor.Node) bool { return n.Name == node })
-		if node != "" && (i < 0 || nodes[i].Starting || len(nodes[i].Unchecked) > 0 && !aboutAgent(key)) {
+		if node != "" && (i < 0 || nodes[i].Starting || len(nodes[i].Unchecked) > 0 && !isUnreachableError(key)) {
 			return uncheckedRetention
 		}
 		return confirm
@@ -204,8 +205,9 @@ func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.D
 	return r
 }
 
-// aboutAgent reports whether any response of the node shows that the error with this key has ended.
-func aboutAgent(key string) bool {
+// isUnreachableError reports whether the error with this key says that a node is off or unresponsive, so that any
+// response from the node shows that it has ended.
+func isUnreachableError(key string) bool {
 	return strings.Contains(key, "/"+string(doctor.NodeOff)+"/") ||
 		strings.Contains(key, "/"+string(doctor.NodeUnresponsive)+"/")
 }
@@ -259,7 +261,8 @@ func QuorumLost(node string, since, now time.Time) Report {
 	}}}
 }
 
-// WritesRefused reports that the store has had quorum but has refused a node's writes since the given time.
+// WritesRefused reports that the store (the cluster's etcd) has had quorum but has refused a node's writes since the
+// given time.
 func WritesRefused(node string, refusal error, since, now time.Time) Report {
 	return Report{Type: Doctor, At: now, Conditions: []Condition{{
 		Keys: []string{node + "/writes-refused"},

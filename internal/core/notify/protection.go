@@ -12,11 +12,12 @@ import (
 )
 
 const (
-	// protectionDelay is how long a guest must be down or unprotected before that is reported. It outlasts a short
-	// operation that no record shows, such as a reboot of the guest.
+	// protectionDelay is how long an HA-managed guest must be down or unprotected before that is reported. Unprotected
+	// means that HA would not recover it if its node failed. The delay outlasts a short operation that leaves no
+	// record, such as a reboot of the guest.
 	protectionDelay = 30 * time.Second
-	// protectionRetention is how long a reported verdict is remembered after it has ended, so that flapping causes only
-	// one notification.
+	// protectionRetention is how long a reported verdict (a result of `ha check`) is remembered after it has ended, so
+	// that flapping causes only one notification.
 	protectionRetention = 5 * time.Minute
 	// plannedLimit is how long a planned operation suppresses notifications. It outlasts the reboot of a large server.
 	plannedLimit = 10 * time.Minute

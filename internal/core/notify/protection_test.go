@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// watcher evaluates the verdict every 15 seconds.
+// watcher simulates a sender that evaluates the verdicts (the results of `ha check`) every 15 seconds.
 type watcher struct {
 	*observer
 	planned  Planned
@@ -29,7 +29,7 @@ func (w *watcher) step(titles ...string) []Notification {
 	return w.expect(Protections(w.verdicts, w.planned, func(string) bool { return w.failed }, w.now), titles...)
 }
 
-func (w *watcher) quiet(d time.Duration) {
+func (w *watcher) expectNothingFor(d time.Duration) {
 	w.t.Helper()
 	for range d / (15 * time.Second) {
 		w.step()
@@ -43,24 +43,24 @@ func verdictOn(id model.VMID, node string, down bool) doctor.Verdict {
 func TestALossOfProtectionIsReportedOnceAndGrouped(t *testing.T) {
 	both := []doctor.Verdict{verdictOn(100, "n1", false), verdictOn(101, "n2", false)}
 	w := newWatcher(t, both...)
-	w.quiet(30 * time.Second)
+	w.expectNothingFor(30 * time.Second)
 	if n := w.step("2 HA guests are unprotected")[0]; !strings.Contains(n.Message, "vm:100 and vm:101: why") {
 		t.Error(n.Message)
 	}
-	w.quiet(time.Hour)
+	w.expectNothingFor(time.Hour)
 	w.verdicts = nil
-	w.quiet(time.Minute)
+	w.expectNothingFor(time.Minute)
 	w.verdicts = both // it flaps
-	w.quiet(time.Minute)
+	w.expectNothingFor(time.Minute)
 
 	w.verdicts = []doctor.Verdict{verdictOn(100, "n1", true)}
-	w.quiet(30 * time.Second)
+	w.expectNothingFor(30 * time.Second)
 	if n := w.step("HA guest 100 is down")[0]; n.Severity != Error || n.Fields[FieldVMID] != "100" {
 		t.Errorf("%+v", n)
 	}
-	w.quiet(protectionRetention)
+	w.expectNothingFor(protectionRetention)
 	w.verdicts = both
-	w.quiet(30 * time.Second)
+	w.expectNothingFor(30 * time.Second)
 	w.step("2 HA guests are unprotected")
 	w.expect(DoctorErrors([]doctor.Finding{{Code: doctor.HAGuestDown, Severity: doctor.Error}}, nil, 0, w.now))
 }
@@ -70,31 +70,31 @@ func TestAPlannedRebootIsReportedOnlyIfTheNodeStaysAway(t *testing.T) {
 	reboot := []Operation{{Node: "n3", Kind: "reboot"}}
 	w := newWatcher(t, during...)
 	w.running = reboot
-	w.quiet(5 * time.Minute)
+	w.expectNothingFor(5 * time.Minute)
 	w.running = nil
-	w.quiet(time.Minute)
+	w.expectNothingFor(time.Minute)
 	w.verdicts = nil
-	w.quiet(time.Minute)
+	w.expectNothingFor(time.Minute)
 
 	w.running, w.verdicts = reboot, during
-	w.quiet(plannedLimit + 30*time.Second)
+	w.expectNothingFor(plannedLimit + 30*time.Second)
 	w.step("HA guest 100 is down", "HA guest 101 is unprotected")
 	w.running = []Operation{{Node: "n3", Kind: "maintenance"}}
-	w.quiet(time.Hour)
+	w.expectNothingFor(time.Hour)
 }
 
 func TestPlannedWorkHidesNeitherOtherGuestsNorAFailedStart(t *testing.T) {
 	w := newWatcher(t, verdictOn(100, "n1", false), verdictOn(101, "n1", false))
 	w.running = []Operation{{Guest: 100}}
-	w.quiet(30 * time.Second)
+	w.expectNothingFor(30 * time.Second)
 	w.step("HA guest 101 is unprotected")
 	w.running = nil // the migration has ended
-	w.quiet(30 * time.Second)
+	w.expectNothingFor(30 * time.Second)
 	w.step("HA guest 100 is unprotected")
 
 	w.running, w.failed = []Operation{{Node: "n1", Kind: "maintenance"}}, true
 	w.verdicts = []doctor.Verdict{verdictOn(100, "n1", true)}
-	w.quiet(30 * time.Second)
+	w.expectNothingFor(30 * time.Second)
 	w.step("HA guest 100 is down")
 }
 
@@ -115,5 +115,5 @@ func TestFailoverReportsUnrecoveredGuestsOnce(t *testing.T) {
 	if n.Severity != Error || !strings.Contains(n.Message, want) {
 		t.Errorf("got %+v, want an error with %q", n, want)
 	}
-	w.quiet(time.Hour)
+	w.expectNothingFor(time.Hour)
 }

@@ -16,7 +16,7 @@ const (
 	// FailingAfter is the number of consecutive failed attempts from which doctor reports a target.
 	FailingAfter = 3
 
-	// These limits keep the state well below the size of one store transaction.
+	// These limits keep the state well below the size of one transaction in the store (the cluster's etcd).
 	maxTitle, maxMessage, maxError, maxQueue = 200, 8 << 10, 500, 256 << 10
 	maxHTML                                  = 64 << 10
 )

@@ -55,7 +55,7 @@ func TestFencingIsReportedOnceFromLeaseOrHistory(t *testing.T) {
 	}
 	o.expect(Fencings(history, live, o.after(time.Hour)))
 
-	live["n2"] = model.Live{Epoch: 5, Fenced: true} // by a manager that writes no history
+	live["n2"] = model.Live{Epoch: 5, Fenced: true} // by an HA manager that writes no failover history
 	o.expect(Fencings(history, live, o.now))
 	o.expect(Fencings(history, live, o.after(historyWait)), "Node n2 was fenced")
 }

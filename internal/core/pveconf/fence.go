@@ -16,8 +16,8 @@ const (
 	FenceCeph    = "ceph" // blocklist
 )
 
-// FenceMethod is one section of ha/fence.cfg: a way to ensure that a node's guests can no longer write. The lease and
-// the watchdog need no section.
+// FenceMethod is one section of ha/fence.cfg: a way to ensure that a node's guests can no longer write. Self-fencing,
+// by the expiry of the node's lease and by its watchdog, needs no section.
 type FenceMethod struct {
 	Type string
 	ID   string
@@ -28,7 +28,8 @@ type FenceMethod struct {
 	Order int
 	// Delay is the wait before fencing, which breaks the tie when two nodes fence each other.
 	Delay time.Duration
-	// AskTimeout bounds a status query. Timeout bounds fencing, including the verification that the power is off.
+	// AskTimeout bounds a query of the power status. Timeout bounds fencing, including the verification that the power
+	// is off.
 	AskTimeout, Timeout time.Duration
 	Disable             bool
 	Comment             string

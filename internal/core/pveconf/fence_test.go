@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-const pin = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
+const testFingerprint = "9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08"
 
 const fenceCfg = `# who switches whom
 redfish: n2-bmc
@@ -21,7 +21,7 @@ redfish: n2-bmc
 	address 10.10.1.66:8443
 	user sauh
 	password-file priv/fence/n2
-	fingerprint ` + pin + `
+	fingerprint ` + testFingerprint + `
 	system /redfish/v1/Systems/1
 	auth session
 
@@ -57,7 +57,7 @@ func TestFenceConfigIsRead(t *testing.T) {
 			Type: "redfish", ID: "n2-bmc", Nodes: []string{"n2"}, Timeout: 10 * time.Second,
 			AskTimeout: 5 * time.Second,
 			Address:    "10.10.1.66:8443", User: "sauh", PasswordFile: "priv/fence/n2",
-			Fingerprint: pin, System: "/redfish/v1/Systems/1", Session: true,
+			Fingerprint: testFingerprint, System: "/redfish/v1/Systems/1", Session: true,
 		},
 		{
 			Type: "ipmi", ID: "n3-bmc", Nodes: []string{"n3"}, Timeout: 10 * time.Second, AskTimeout: 5 * time.Second,
@@ -196,11 +196,11 @@ func TestMalformedFenceLinesAreRefusedByNameAndLine(t *testing.T) {
 		{bmc + "\tcipher 0\n", "cipher", 6},
 		{bmc + "\tuuid 4c4c\n", "uuid", 6},
 		{bmc + "\tdisable maybe\n", "disable", 6},
-		{bmc + "\tfingerprint " + pin + "\n", "fingerprint", 6},
+		{bmc + "\tfingerprint " + testFingerprint + "\n", "fingerprint", 6},
 		{rf, "fingerprint", 1},
 		{rf + "\tfingerprint abc\n", "fingerprint", 6},
-		{rf + "\tfingerprint " + pin + "\n\tsystem Systems/1\n", "system", 7},
-		{rf + "\tfingerprint " + pin + "\n\tauth digest\n", "auth", 7},
+		{rf + "\tfingerprint " + testFingerprint + "\n\tsystem Systems/1\n", "system", 7},
+		{rf + "\tfingerprint " + testFingerprint + "\n\tauth digest\n", "auth", 7},
 		{"ceph: c\n", "storages", 1},
 		{"ceph: c\n\tstorages 1,!\n", "storages", 2},
 		{ceph + "\tnodes n1,N2\n", "nodes", 3},

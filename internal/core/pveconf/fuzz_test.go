@@ -30,7 +30,7 @@ func roundTrip(t *testing.T, text string) (accepted bool) {
 	if got := string(g.Bytes()); got != text {
 		t.Fatalf("%q is printed as %q", text, got)
 	}
-	useEverything(g)
+	callAllAccessors(g)
 	for key, value := range map[string]string{
 		"memory": "777", "description": "new: 50%25\n\ntext", "net31": "virtio,tag=5",
 	} {
@@ -52,8 +52,8 @@ func roundTrip(t *testing.T, text string) (accepted bool) {
 	return true
 }
 
-// useEverything calls what reads a configuration, which must not panic.
-func useEverything(g *pveconf.Guest) {
+// callAllAccessors calls the methods that read a configuration, none of which may panic.
+func callAllAccessors(g *pveconf.Guest) {
 	_, _, _, _ = g.Drives(), g.Nets(), g.BootOrder(), pveconf.Unsupported(g)
 	_ = g.NUMANodes()
 	_, _, _, _ = g.CloudInit(), g.SMBIOS(), g.CPU(), g.AgentOptions()
@@ -63,7 +63,7 @@ func useEverything(g *pveconf.Guest) {
 
 func FuzzParseGuest(f *testing.F) {
 	for _, text := range []string{
-		web, "", "memory: 512\n", "# x\n", "[a]\n[b]\nx", "cdrom: none\n", "name: a\r\ncores: 1\r\n", "net0: virtio\n",
+		webGuestFile, "", "memory: 512\n", "# x\n", "[a]\n[b]\nx", "cdrom: none\n", "name: a\r\ncores: 1\r\n", "net0: virtio\n",
 		"[\n]",
 	} {
 		f.Add([]byte(text))

@@ -75,7 +75,8 @@ func ParseAt(key string, text []byte) (*Guest, error) { return ParseKind(model.K
 func ParseKind(kind model.GuestKind, text []byte) (*Guest, error) {
 	g := NewGuest(kind)
 	lines := strings.SplitAfter(string(text), "\n")
-	defer func() { g.lines = slices.Clone(g.lines) }() // each agent keeps all guests, so drop the spare capacity
+	// each node caches all guests' configurations, so drop the spare capacity
+	defer func() { g.lines = slices.Clone(g.lines) }()
 	for i, raw := range lines {
 		if sectionLine.MatchString(strings.TrimRight(raw, "\r\n")) {
 			return g, g.parseSections(lines[i:], i)

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-const web = `#The web server%3A ask Jane
+const webGuestFile = `#The web server%3A ask Jane
 #
 #100% uptime
 agent: 1,fstrim_cloned_disks=1
@@ -60,7 +60,7 @@ func parse(t *testing.T, text string) *pveconf.Guest {
 }
 
 func TestAGuestFileIsPrintedAsItWasRead(t *testing.T) {
-	for _, text := range []string{"", "memory: 512\n", "#text\n", web} {
+	for _, text := range []string{"", "memory: 512\n", "#text\n", webGuestFile} {
 		if diff := cmp.Diff(text, string(parse(t, text).Bytes())); diff != "" {
 			t.Errorf("(-read +printed):\n%s", diff)
 		}
@@ -68,7 +68,7 @@ func TestAGuestFileIsPrintedAsItWasRead(t *testing.T) {
 }
 
 func TestAccessorsReturnConfiguredValues(t *testing.T) {
-	g := parse(t, web)
+	g := parse(t, webGuestFile)
 	type scalars struct {
 		Name, Machine, OSType, VGA, VMGenID, Description string
 		MemoryMiB                                        int64
@@ -100,7 +100,7 @@ func TestAccessorsReturnConfiguredValues(t *testing.T) {
 }
 
 func TestDevicesAreSortedByNumber(t *testing.T) {
-	g := parse(t, web)
+	g := parse(t, webGuestFile)
 	disks := []pveconf.Disk{
 		{Key: "virtio0", Volume: "nas:100/vm-100-disk-0.qcow2", Size: 4 << 30, Discard: true, WError: "report"},
 		{Key: "scsi0", Volume: "nas:100/vm-100-disk-1.raw", Size: 512 << 20, ReadOnly: true},
@@ -193,7 +193,7 @@ func TestParseErrorsNameTheLine(t *testing.T) {
 }
 
 func TestUnknownKeysAreKeptAndListedAsUnsupported(t *testing.T) {
-	g := parse(t, web+"")
+	g := parse(t, webGuestFile+"")
 	if v, ok := g.Get("frobnicate"); !ok || v != "kept as it is" {
 		t.Errorf("frobnicate is %q, %v", v, ok)
 	}

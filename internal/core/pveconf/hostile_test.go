@@ -33,7 +33,7 @@ func FuzzPropertyStrings(f *testing.F) {
 			}
 			return
 		}
-		useEverything(g)
+		callAllAccessors(g)
 		again, err := pveconf.ParseGuest(g.Bytes())
 		if err != nil {
 			t.Fatalf("%q: %q was accepted, but its file %q is rejected: %v", key, value, g.Bytes(), err)
@@ -75,13 +75,13 @@ func FuzzFilesOfTheCluster(f *testing.F) {
 		_, _ = pveconf.ParseHAGroups(text)
 		_, _ = pveconf.ParseReplications(text)
 		_, _ = pveconf.ParseFence(text)
-		again(t, text, pveconf.ParseStorages, pveconf.PrintStorages)
-		again(t, text, pveconf.ParseHAResources, pveconf.PrintHAResources)
+		checkReparses(t, text, pveconf.ParseStorages, pveconf.PrintStorages)
+		checkReparses(t, text, pveconf.ParseHAResources, pveconf.PrintHAResources)
 		_, _ = pveconf.ParseHARules(text)
 	})
 }
 
-func again[T any](t *testing.T, text []byte, parse func([]byte) ([]T, error), print func([]T) ([]byte, error)) {
+func checkReparses[T any](t *testing.T, text []byte, parse func([]byte) ([]T, error), print func([]T) ([]byte, error)) {
 	t.Helper()
 	list, err := parse(text)
 	if err != nil {

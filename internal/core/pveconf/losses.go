@@ -2,13 +2,13 @@ package pveconf
 
 import "strings"
 
-// Loss is a configured setting that has no effect in Sauh, with the consequence.
+// Loss is a configured setting that has no effect in Sauh, so that its function is lost, with the consequence.
 type Loss struct {
 	What string `json:"what"` // "hostpci0", "net0: firewall=1"
 	Why  string `json:"why"`  // the consequence for the guest
 }
 
-// Losses returns the entries of Unsupported with their consequences.
+// IgnoredGuestSettings returns the entries of [Unsupported] with their consequences.
 func Losses(g *Guest) []Loss {
 	var out []Loss
 	for _, what := range Unsupported(g) {

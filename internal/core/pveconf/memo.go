@@ -5,9 +5,9 @@ import (
 	"sync/atomic"
 )
 
-// memo keeps a value that was parsed from some parts of a guest's file, for as long as those stay the same. HA asks for
-// the disks of every guest several times per decision. It is safe for concurrent use, because readers share the guests
-// of the store cache.
+// memo caches a value that was parsed from some parts of a guest's configuration, for as long as those stay the same.
+// HA asks for the disks of every guest several times per decision. It is safe for concurrent use, because readers share
+// the configurations in the node's cache of the store (the cluster's etcd).
 type memo[Part comparable, T any] struct {
 	last atomic.Pointer[memoEntry[Part, T]]
 }

@@ -18,8 +18,8 @@ import (
 // SAUH_PVE_SCHEMA names a file with one JSON object for each method of Proxmox VE's API.
 const schemaVariable = "SAUH_PVE_SCHEMA"
 
-// fact is the machine-readable part of a parameter's schema.
-type fact struct {
+// paramSchema is the machine-readable part of a parameter's schema.
+type paramSchema struct {
 	Type, Pattern, Alias string
 	Minimum, Maximum     any
 	MaxLength            int
@@ -29,7 +29,7 @@ type fact struct {
 	Optional             int
 }
 
-// requestOnly are parameters of the request that no file has.
+// requestOnly lists the API parameters that never appear in a configuration file.
 func requestOnly() []string {
 	return []string{
 		"archive", "bwlimit", "force", "ha-managed", "import-working-storage", "live-restore", "node", "pool", "start",
@@ -37,8 +37,8 @@ func requestOnly() []string {
 	}
 }
 
-// patternNames are our forms for the patterns of the schema. A pattern that changes has no name, and the generator
-// stops.
+// patternNames names the form (value syntax) for each regular expression in the schema. If Proxmox VE changes a
+// pattern, it has no name, and the generator stops.
 func patternNames() map[string]string {
 	const machineType = `(pc|pc(-i440fx)?-\d+(\.\d+)+(\+pve\d+)?(\.pxe)?|q35|pc-q35-\d+(\.\d+)+(\+pve\d+)?(\.pxe)?|` +
 		`virt(?:-\d+(\.\d+)+)?(\+pve\d+)?)`
@@ -62,20 +62,21 @@ func patternNames() map[string]string {
 	}
 }
 
-// readSchema returns the keys of a guest's file: what a guest is created with, and what its configuration is read with.
-func readSchema(t *testing.T, path string) map[string]fact {
+// readSchema returns the keys of a guest's configuration: the parameters of the API's create method, and the fields
+// that its config method returns.
+func readSchema(t *testing.T, path string) map[string]paramSchema {
 	t.Helper()
 	file, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	facts := map[string]fact{}
+	facts := map[string]paramSchema{}
 	lines := bufio.NewScanner(bytes.NewReader(file))
 	lines.Buffer(nil, 4<<20)
 	for lines.Scan() {
 		var m struct {
 			Method, Path string
-			Parameters   map[string]fact
+			Parameters   map[string]paramSchema
 			Returns      struct{ Properties json.RawMessage }
 		}
 		var head struct{ Method, Path string }
@@ -91,7 +92,7 @@ func readSchema(t *testing.T, path string) map[string]fact {
 			t.Fatalf("%s %s: %v", head.Method, head.Path, err)
 		}
 		if read {
-			var more map[string]fact
+			var more map[string]paramSchema
 			if err := json.Unmarshal(m.Returns.Properties, &more); err != nil {
 				t.Fatal(err)
 			}
@@ -113,8 +114,8 @@ func readSchema(t *testing.T, path string) map[string]fact {
 	return facts
 }
 
-// literal prints a fact as Go.
-func literal(t *testing.T, name string, f fact, inside bool) string {
+// literal prints a parameter's schema as Go source.
+func literal(t *testing.T, name string, f paramSchema, inside bool) string {
 	t.Helper()
 	var b strings.Builder
 	fmt.Fprintf(&b, "name: %q", name)
@@ -157,13 +158,13 @@ func literal(t *testing.T, name string, f fact, inside bool) string {
 }
 
 // generate prints the file schema_gen.go.
-func generate(t *testing.T, facts map[string]fact) []byte {
+func generate(t *testing.T, facts map[string]paramSchema) []byte {
 	t.Helper()
 	var keys, shapes, functions strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(facts)) {
 		f := facts[name]
 		fmt.Fprintf(&keys, "case %q:\nreturn option{%s}, true\n", name, literal(t, name, f, false))
-		var inside map[string]fact
+		var inside map[string]paramSchema
 		if json.Unmarshal(f.Format, &inside) != nil || len(inside) == 0 {
 			continue
 		}
@@ -212,7 +213,7 @@ func TestTheTableSaysWhatTheSchemaSays(t *testing.T) {
 	golden.Check(t, "schema_gen.go", string(generate(t, readSchema(t, path))))
 }
 
-// Every name of a form in the tables has its form, or values of it would not be checked.
+// Every form (value syntax) that the schema tables name must be implemented, or its values would not be checked.
 func TestEveryFormOfTheTablesIsKnown(t *testing.T) {
 	seen := func(path string, o option) {
 		if _, ok := formOf(o.form); o.form != "" && !ok {

@@ -50,13 +50,13 @@ type HAResource struct {
 	Section Section
 }
 
-// HAAfter is a start dependency on a guest. If WaitForAgent is set, its guest agent must have responded; otherwise it
+// HAAfter is a start dependency on a guest. If WaitForAgent is set, its QEMU guest agent must have responded; otherwise it
 // must have run for Delay.
 type HAAfter struct {
 	VMID    model.VMID
 	Kind    model.GuestKind // "" for a bare ID
-	Answers bool
-	Delay   time.Duration // whole seconds; 0 with WaitForAgent
+	Answers bool            `json:"Answers"`
+	Delay   time.Duration   // whole seconds; 0 with WaitForAgent
 }
 
 // SID is the guest's name as it was written: "vm:100", "ct:100" or "100".

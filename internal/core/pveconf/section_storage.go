@@ -40,7 +40,7 @@ type Storage struct {
 	// Disable turns the storage off on all nodes.
 	Disable bool
 	// LateWrites means that writes queued in a node's kernel may reach the storage after its guests were killed, so a
-	// node that loses its lease must stop them. It is the default for shared storage; late-writes no turns it off.
+	// node whose HA lease expires must stop them. It is the default for shared storage; late-writes no turns it off.
 	LateWrites bool
 	// Mountpoint must have a file system mounted on it before the storage is used; "" for no check.
 	Mountpoint string

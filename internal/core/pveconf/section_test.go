@@ -62,8 +62,8 @@ rbd: fast
 # no more
 `
 
-// sortOfSame ignores line numbers.
-func sortOfSame() cmp.Option {
+// ignoreLineNumbers is a comparison option that ignores line numbers.
+func ignoreLineNumbers() cmp.Option {
 	return cmp.Options{
 		cmpopts.IgnoreFields(pveconf.Option{}, "Line"), cmpopts.IgnoreFields(pveconf.Section{}, "Line"),
 		cmpopts.EquateEmpty(),
@@ -494,7 +494,7 @@ func FuzzPrintedSectionsAreReadAsTheSame(f *testing.F) {
 		if err != nil {
 			t.Fatalf("read what was printed: %v\n%s", err, printed)
 		}
-		if diff := cmp.Diff(first, second, sortOfSame()); diff != "" {
+		if diff := cmp.Diff(first, second, ignoreLineNumbers()); diff != "" {
 			t.Errorf("read again differs (-first +second):\n%s", diff)
 		}
 	})

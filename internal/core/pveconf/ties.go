@@ -10,7 +10,8 @@ type Move int
 
 // The moves.
 const (
-	// Recovery is HA's start of a guest whose node has failed. It relies on a frozen guest writing nothing.
+	// Recovery is HA's restart of a guest whose node has failed. It relies on the failed node having frozen the guest,
+	// after which the guest must write nothing.
 	Recovery Move = 1 << iota
 	// Migration is an offline migration, or one that restarts the guest.
 	Migration
@@ -71,8 +72,8 @@ func (g *Guest) ties() (all []Tie) {
 	return all
 }
 
-// ties returns the container's ties. All of them prevent its recovery, because freezing its qemu-storage-daemon does
-// not stop writes that bypass that daemon.
+// ties returns the settings that tie the container to its node. All of them prevent its recovery by HA: a node that
+// fences itself freezes the container's qemu-storage-daemon, which does not stop writes that bypass that daemon.
 func (c Container) ties() (all []Tie) {
 	for _, m := range c.Mounts {
 		t := Tie{m.Key, m.Volume, m.Key + " mounts the node's path " + m.Volume, Recovery}

@@ -19,7 +19,7 @@ func parsed(t *testing.T, text string) *Guest {
 	return g
 }
 
-func is(t *testing.T, g *Guest, want string) {
+func wantText(t *testing.T, g *Guest, want string) {
 	t.Helper()
 	if diff := cmp.Diff(want, string(g.Bytes())); diff != "" {
 		t.Errorf("the file (-want +got):\n%s", diff)
@@ -29,7 +29,7 @@ func is(t *testing.T, g *Guest, want string) {
 	}
 }
 
-func do(t *testing.T, err error) {
+func mustSucceed(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -41,8 +41,8 @@ var modTime = time.Unix(1767323045, 0)
 func TestSnapshotSectionMatchesProxmoxVEFormat(t *testing.T) {
 	g := parsed(t, "#the shop\nmemory: 512\nlock: snapshot\ncores: 2\nunused0: nas:100/vm-100-disk-1.raw\nvirtio0: "+
 		"nas:100/vm-100-disk-0.qcow2,size=1G\n")
-	do(t, g.AddSnapshot("one", modTime, "before the\nupgrade"))
-	is(t, g, `#the shop
+	mustSucceed(t, g.AddSnapshot("one", modTime, "before the\nupgrade"))
+	wantText(t, g, `#the shop
 memory: 512
 lock: snapshot
 cores: 2
@@ -58,12 +58,12 @@ snapstate: prepare
 snaptime: 1767323045
 virtio0: nas:100/vm-100-disk-0.qcow2,size=1G
 `)
-	do(t, g.CommitSnapshot("one"))
+	mustSucceed(t, g.CommitSnapshot("one"))
 	g.Delete("lock")
 	g.Delete("unused0")
-	do(t, g.AddSnapshot("earlier", modTime, ""))
-	do(t, g.CommitSnapshot("earlier"))
-	is(t, g, `#the shop
+	mustSucceed(t, g.AddSnapshot("earlier", modTime, ""))
+	mustSucceed(t, g.CommitSnapshot("earlier"))
+	wantText(t, g, `#the shop
 memory: 512
 cores: 2
 virtio0: nas:100/vm-100-disk-0.qcow2,size=1G
@@ -89,13 +89,13 @@ virtio0: nas:100/vm-100-disk-0.qcow2,size=1G
 func TestDeletingSnapshotReparentsItsChildren(t *testing.T) {
 	g := parsed(t, "memory: 64\nparent: three\n\n[PENDING]\ncores: 2\n\n[one]\nmemory: 64\n\n[three]\nmemory: 64\n"+
 		"parent: two\n\n[two]\nmemory: 64\nparent: one\n")
-	do(t, g.RemoveSnapshot("two"))
-	do(t, g.RemoveSnapshot("two"))
-	is(t, g,
+	mustSucceed(t, g.RemoveSnapshot("two"))
+	mustSucceed(t, g.RemoveSnapshot("two"))
+	wantText(t, g,
 		"memory: 64\nparent: three\n\n[PENDING]\ncores: 2\n\n[one]\nmemory: 64\n\n[three]\nmemory: 64\nparent: one\n")
-	do(t, g.RemoveSnapshot("one"))
-	do(t, g.RemoveSnapshot("three"))
-	is(t, g, "memory: 64\n\n[PENDING]\ncores: 2\n")
+	mustSucceed(t, g.RemoveSnapshot("one"))
+	mustSucceed(t, g.RemoveSnapshot("three"))
+	wantText(t, g, "memory: 64\n\n[PENDING]\ncores: 2\n")
 }
 
 func TestRollbackKeepsLaterDisks(t *testing.T) {
@@ -122,8 +122,8 @@ virtio0: nas:100/vm-100-disk-0.qcow2,size=1G
 virtio2: nas:100/vm-100-disk-3.raw,size=1G
 vmstate: nas:100/vm-100-state-one.raw
 `)
-	do(t, g.Rollback("one"))
-	is(t, g, `#now
+	mustSucceed(t, g.Rollback("one"))
+	wantText(t, g, `#now
 memory: 64
 parent: one
 unused0: nas:100/vm-100-disk-2.raw

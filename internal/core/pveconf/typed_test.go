@@ -18,7 +18,7 @@ func guest(t *testing.T, name string) *pveconf.Guest {
 	return parse(t, corpus(t)[name])
 }
 
-func same(t *testing.T, what string, want, got any) {
+func wantEqual(t *testing.T, what string, want, got any) {
 	t.Helper()
 	ignore := cmpopts.IgnoreFields(pveconf.Disk{}, "Props")
 	ignoreEFI := cmpopts.IgnoreFields(pveconf.EFIDisk{}, "Props")
@@ -80,10 +80,10 @@ func TestAllDiskOptionsAreParsed(t *testing.T) {
 			},
 		},
 	} {
-		same(t, want.Key, want, disks[want.Key])
+		wantEqual(t, want.Key, want, disks[want.Key])
 	}
 	g := guest(t, "many-disks")
-	same(t, "Unused", []pveconf.Prop{
+	wantEqual(t, "Unused", []pveconf.Prop{
 		{Key: "unused0", Value: "local:105/vm-105-disk-9.qcow2"}, {Key: "unused255", Value: "ceph:vm-105-disk-10"},
 	}, g.Unused())
 	if n := len(g.Disks()); n != 10 {
@@ -94,7 +94,7 @@ func TestAllDiskOptionsAreParsed(t *testing.T) {
 func TestAllNICOptionsAreParsed(t *testing.T) {
 	g := parse(t, "net0: virtio=bc:24:11:00:00:01,bridge=vmbr0,tag=42,trunks=2;10-20,rate=12.5,queues=4,link_down=1,"+
 		"firewall=1,mtu=1\n")
-	same(t, "Nets", []pveconf.Net{{
+	wantEqual(t, "Nets", []pveconf.Net{{
 		Key: "net0", Model: "virtio", MAC: "BC:24:11:00:00:01", Bridge: "vmbr0", Tag: 42,
 		Trunks: []pveconf.Range{{First: 2, Last: 2}, {First: 10, Last: 20}},
 		Rate:   12.5, Queues: 4, LinkDown: true, Firewall: true, MTU: 1,
@@ -111,12 +111,12 @@ func TestNICTrunksAreDeduplicated(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		same(t, trunks[:7], want, n.Trunks)
+		wantEqual(t, trunks[:7], want, n.Trunks)
 	}
 }
 
 func TestAllCloudInitOptionsAreParsed(t *testing.T) {
-	same(t, "CloudInit", pveconf.CloudInit{
+	wantEqual(t, "CloudInit", pveconf.CloudInit{
 		User: "debian", Password: "$5$saltsalt$Fy5Z8b0p1nT7J0Zl3Z7f2m0yC5Hn9m2c8r1tq5l3u7D", NoUpgrade: true,
 		SSHKeys: []string{
 			"ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBkq+Zr/9x ops@example.org", "ssh-rsa AAAAB3NzaC1yc2E= jane",
@@ -136,25 +136,25 @@ func TestAllCloudInitOptionsAreParsed(t *testing.T) {
 func TestWindowsGuestIsFullyParsed(t *testing.T) {
 	g := guest(t, "windows11")
 	efi, _ := g.EFIDisk()
-	same(t, "EFIDisk", pveconf.EFIDisk{
+	wantEqual(t, "EFIDisk", pveconf.EFIDisk{
 		Volume: "local-zfs:vm-110-disk-0", Size: 1 << 20, Type: "4m", PreEnrolledKeys: true, MSCert: "2023",
 	}, efi)
 	tpm, _ := g.TPMState()
-	same(t, "TPMState", pveconf.TPMState{Volume: "local-zfs:vm-110-disk-2", Size: 4 << 20, Version: "v2.0"}, tpm)
+	wantEqual(t, "TPMState", pveconf.TPMState{Volume: "local-zfs:vm-110-disk-2", Size: 4 << 20, Version: "v2.0"}, tpm)
 	rng, _ := g.RNG()
-	same(t, "RNG", pveconf.RNG{Source: "/dev/urandom", MaxBytes: 1024, PeriodMS: 1000}, rng)
+	wantEqual(t, "RNG", pveconf.RNG{Source: "/dev/urandom", MaxBytes: 1024, PeriodMS: 1000}, rng)
 	audio, _ := g.Audio()
-	same(t, "Audio", pveconf.Audio{Device: "ich9-intel-hda", Driver: "spice"}, audio)
-	same(t, "VGA", pveconf.VGA{Type: "qxl2", MemoryMiB: 64, Clipboard: "vnc"}, g.VGA())
-	same(t, "CPU", pveconf.CPU{Type: "host", Flags: []string{
+	wantEqual(t, "Audio", pveconf.Audio{Device: "ich9-intel-hda", Driver: "spice"}, audio)
+	wantEqual(t, "VGA", pveconf.VGA{Type: "qxl2", MemoryMiB: 64, Clipboard: "vnc"}, g.VGA())
+	wantEqual(t, "CPU", pveconf.CPU{Type: "host", Flags: []string{
 		"+hv-evmcs", "+hv-tlbflush", "-pcid",
 	}, Hidden: true, HVVendorID: "proxmox", PhysBits: "host"}, g.CPU())
-	same(t, "Machine", pveconf.Machine{Type: "pc-q35-9.0", VIOMMU: "virtio", AWBits: 48, EnableS3: "0", EnableS4: "0"},
+	wantEqual(t, "Machine", pveconf.Machine{Type: "pc-q35-9.0", VIOMMU: "virtio", AWBits: 48, EnableS3: "0", EnableS4: "0"},
 		g.MachineOptions())
-	same(t, "Hotplug", []string{"disk", "network", "usb"}, g.Hotplug())
-	same(t, "BIOS", "ovmf", g.BIOS())
-	same(t, "Agent", pveconf.Agent{Enabled: true, FreezeFS: true, Type: "virtio"}, g.AgentOptions())
-	same(t, "SMBIOS", pveconf.Props{
+	wantEqual(t, "Hotplug", []string{"disk", "network", "usb"}, g.Hotplug())
+	wantEqual(t, "BIOS", "ovmf", g.BIOS())
+	wantEqual(t, "Agent", pveconf.Agent{Enabled: true, FreezeFS: true, Type: "virtio"}, g.AgentOptions())
+	wantEqual(t, "SMBIOS", pveconf.Props{
 		{Key: "manufacturer", Value: "Sauh"}, {Key: "product", Value: "Anchor"}, {Key: "serial", Value: "123456"},
 	}, g.SMBIOS().Fields)
 	if l := g.Nets()[0]; !l.LinkDown || l.Queues != 4 || l.Model != "e1000e" {
@@ -164,7 +164,7 @@ func TestWindowsGuestIsFullyParsed(t *testing.T) {
 
 func TestHostHardwareIsFullyParsed(t *testing.T) {
 	g := guest(t, "passthrough")
-	same(t, "NUMANodes", []pveconf.NUMANode{
+	wantEqual(t, "NUMANodes", []pveconf.NUMANode{
 		{
 			Key: "numa0", CPUs: []pveconf.Range{{First: 0, Last: 3}}, MemoryMiB: 16384, HostNodes: []pveconf.Range{{}},
 			Policy: "bind",
@@ -176,9 +176,9 @@ func TestHostHardwareIsFullyParsed(t *testing.T) {
 		},
 	}, g.NUMANodes())
 	watchdog, _ := g.Watchdog()
-	same(t, "Watchdog", pveconf.Watchdog{Model: "i6300esb", Action: "reset"}, watchdog)
+	wantEqual(t, "Watchdog", pveconf.Watchdog{Model: "i6300esb", Action: "reset"}, watchdog)
 	affinity, err := pveconf.ParseAffinity("0,2,4-7")
-	same(t, "ParseAffinity", []pveconf.Range{{}, {First: 2, Last: 2}, {First: 4, Last: 7}}, affinity)
+	wantEqual(t, "ParseAffinity", []pveconf.Range{{}, {First: 2, Last: 2}, {First: 4, Last: 7}}, affinity)
 	if err != nil || g.MemoryMiB() != 32768 || !g.NUMA() || g.CPU().Level != 30 || g.CPU().GuestPhysBits != 42 {
 		t.Errorf("%v, %d MiB, %+v", err, g.MemoryMiB(), g.CPU())
 	}
@@ -190,7 +190,7 @@ func TestStartupOrderIsParsed(t *testing.T) {
 		"up=5": {Order: -1, UpSeconds: 5, DownSeconds: -1},
 	} {
 		got, ok := parse(t, "startup: "+text+"\n").Startup()
-		same(t, text, want, got)
+		wantEqual(t, text, want, got)
 		if !ok {
 			t.Errorf("%s is missing", text)
 		}
@@ -215,7 +215,7 @@ func TestSnapshotsAreATree(t *testing.T) {
 	for _, s := range all {
 		got = append(got, row{s.Name, s.Parent, s.VMState, s.Config.Description(), s.Time.Unix(), s.Config.MemoryMiB()})
 	}
-	same(t, "Snapshots", []row{
+	wantEqual(t, "Snapshots", []row{
 		{"after", "before-upgrade", "nas:103/vm-103-state-after.raw", "everything works: keep", 1712345678, 1024},
 		{"before-upgrade", "root", "", "", 1702345678, 512},
 		{"root", "", "", "", 1692345678, 512},
@@ -247,8 +247,8 @@ func TestPendingChangesAreRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	same(t, "Delete", []pveconf.PendingDelete{{Key: "balloon"}, {Key: "scsi1", Force: true}}, p.Delete)
-	same(t, "Set", map[string]string{
+	wantEqual(t, "Delete", []pveconf.PendingDelete{{Key: "balloon"}, {Key: "scsi1", Force: true}}, p.Delete)
+	wantEqual(t, "Set", map[string]string{
 		"cores": "4", "memory": "8192", "net0": "virtio=BC:24:11:00:02:01,bridge=vmbr0,tag=7",
 	}, p.Set.Values())
 	if snaps, err := guest(t, "pending").Snapshots(); len(snaps) > 0 || err != nil {

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// Unmet lists the settings of g that have no effect because a setting that they depend on is missing or conflicts.
-// Loss.What is the key, in some cases followed by a colon and an option.
+// Unmet lists the settings of g that have no effect because a setting that they depend on is missing or conflicts. In
+// each entry, What is the key, in some cases followed by a colon and an option.
 func Unmet(g *Guest) (out []Loss) {
 	if g.container {
 		return append(unmetByContainer(g.Container()), unmetByLXC(g.Container())...)

@@ -54,29 +54,30 @@ func option(s pveconf.Section, key string) string {
 
 func lists(list, item string) bool { return slices.Contains(pveconf.SplitList(list), item) }
 
-// Annotate adds the settings of the cluster that concern g to its losses, and resolves a custom CPU model.
+// Annotate adds the cluster-wide settings that concern g to its losses (the settings that the import leaves behind),
+// and resolves a custom CPU model.
 func (c Cluster) Annotate(g *Guest) {
 	id, sid := g.ID.String(), g.Kind.SID(g.ID)
 	for _, s := range c.Sections("ha/resources.cfg") {
 		if s.Type+":"+s.ID != sid {
 			continue
 		}
-		g.lose("high availability", fmt.Sprintf("run `sauh ha add %s` to restore it", sid))
+		g.addLoss("high availability", fmt.Sprintf("run `sauh ha add %s` to restore it", sid))
 		g.restorable(Setting{
 			Kind: HA, Name: sid, Values: options(s, "comment", "failback", "max_relocate", "max_restart"),
 		})
 		if group := option(s, "group"); group != "" {
-			g.lose("HA group "+group, "create a node affinity rule to restore it")
+			g.addLoss("HA group "+group, "create a node affinity rule to restore it")
 		}
 	}
 	for _, s := range c.Sections("ha/rules.cfg") {
 		if lists(option(s, "resources"), sid) {
-			g.lose("HA rule "+s.ID, "create the rule again")
+			g.addLoss("HA rule "+s.ID, "create the rule again")
 		}
 	}
 	for _, s := range c.Sections("replication.cfg") {
 		if strings.HasPrefix(s.ID, id+"-") {
-			g.lose("replication job "+s.ID, "create it again with `sauh replication add`")
+			g.addLoss("replication job "+s.ID, "create it again with `sauh replication add`")
 			if _, leaving := s.Get("remove_job"); !leaving {
 				g.restorable(Setting{
 					Kind: Replication, Name: s.ID,
@@ -88,12 +89,12 @@ func (c Cluster) Annotate(g *Guest) {
 	pool := c.annotateAccess(g)
 	for _, job := range append(c.Sections("jobs.cfg"), c.cronJobs()...) {
 		if backsUp(job, g, pool) {
-			g.lose("backup job "+job.ID, "copy it to /etc/sauh/cluster/jobs.cfg, or run `sauh backup job create`")
+			g.addLoss("backup job "+job.ID, "copy it to /etc/sauh/cluster/jobs.cfg, or run `sauh backup job create`")
 		}
 	}
 	if file := "firewall/" + id + ".fw"; strings.TrimSpace(c[file]) != "" &&
 		strings.Contains(string(g.File), "firewall=1") {
-		g.lose("firewall rules", "to restore them, copy "+file+" to /etc/sauh/cluster/firewall, after cluster.fw")
+		g.addLoss("firewall rules", "to restore them, copy "+file+" to /etc/sauh/cluster/firewall, after cluster.fw")
 		g.restorable(Setting{Kind: Firewall, Text: c[file]})
 	}
 	c.resolveCPU(g)
@@ -106,14 +107,14 @@ func (c Cluster) annotateAccess(g *Guest) (pool string) {
 		switch f := strings.Split(line, ":"); {
 		case len(f) > 3 && f[0] == "pool" && lists(f[3], g.ID.String()):
 			pool = f[1]
-			g.lose("pool "+pool, fmt.Sprintf("create the pool, then run `pveum pool modify %s --vms %s`", pool, g.ID))
+			g.addLoss("pool "+pool, fmt.Sprintf("create the pool, then run `pveum pool modify %s --vms %s`", pool, g.ID))
 			g.restorable(Setting{Kind: Pool, Name: pool})
 		case len(f) > 3 && f[0] == "acl" && lists(f[2], "/vms/"+g.ID.String()):
 			who = append(who, pveconf.SplitList(f[3])...)
 		}
 	}
 	if slices.Sort(who); len(who) > 0 {
-		g.lose("permissions of "+strings.Join(slices.Compact(who), ", "), "grant them again on /vms/"+g.ID.String())
+		g.addLoss("permissions of "+strings.Join(slices.Compact(who), ", "), "grant them again on /vms/"+g.ID.String())
 	}
 	return pool
 }

@@ -22,7 +22,8 @@ type Guest struct {
 	Problems []string
 	Losses   []pveconf.Loss
 	Notes    []string
-	// Settings are the losses that can be avoided, after [Cluster.Annotate].
+	// Settings are those of Losses, the settings that the import leaves behind, that can be restored afterwards.
+	// [Cluster.Annotate] sets them.
 	Settings []Setting
 	// Moves are its references with their new volumes, after [Mapping.Apply].
 	Moves []Move
@@ -68,12 +69,12 @@ func (m Mapping) Apply(guests []*Guest) {
 	for _, g := range guests {
 		g.File = Rewrite(g.File, func(r Reference) string {
 			if owner, ok := attached[r.Volume]; ok && owner != g.ID && r.Kind == Unused {
-				g.lose(r.Place(), fmt.Sprintf("%s is a disk of guest %s", r.Volume, owner))
+				g.addLoss(r.Place(), fmt.Sprintf("%s is a disk of guest %s", r.Volume, owner))
 				return ""
 			}
 			to := m.target(g, r)
 			if to == None {
-				g.lose(r.Place(), r.Volume+" is left out as requested")
+				g.addLoss(r.Place(), r.Volume+" is left out as requested")
 				return ""
 			}
 			g.Moves = append(g.Moves, Move{r, to})
@@ -83,7 +84,7 @@ func (m Mapping) Apply(guests []*Guest) {
 	findCollisions(guests)
 }
 
-func (g *Guest) lose(what, why string) {
+func (g *Guest) addLoss(what, why string) {
 	g.Losses = append(g.Losses, pveconf.Loss{What: what, Why: why})
 }
 

@@ -21,7 +21,7 @@ const (
 
 // Setting is a setting of the old cluster that concerns one guest and can be restored after its import.
 type Setting struct {
-	// Loss is the entry in the guest's losses that restoring the setting avoids.
+	// Loss is the setting's entry in [Guest.Losses], the list of what the import leaves behind unless it is restored.
 	pveconf.Loss
 	Kind   SettingKind
 	Name   string            // of the pool, the job or the HA resource
@@ -29,7 +29,7 @@ type Setting struct {
 	Text   string            // the firewall file
 }
 
-// restorable records the guest's latest loss as one that s avoids.
+// restorable marks the guest's latest loss as one that restoring s avoids.
 func (g *Guest) restorable(s Setting) {
 	s.Loss = g.Losses[len(g.Losses)-1]
 	g.Settings = append(g.Settings, s)

@@ -168,7 +168,7 @@ type Change struct {
 	From model.VMID
 }
 
-// Gate admits changes to guests.
+// Enforcer checks changes to guests against the limits of their pools.
 type Gate interface {
 	// Check returns the error that Reserve would return now. It changes nothing.
 	Check(ctx context.Context, c Change) error

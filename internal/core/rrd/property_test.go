@@ -16,8 +16,8 @@ type sample struct {
 	v  float64
 }
 
-// plain computes the expected result of [Series.Rows] from all raw measurements.
-func plain(all []sample, now time.Time, f Frame, greatest bool) map[int64]float64 {
+// expectedRows computes the expected result of [Series.Rows] from all raw measurements.
+func expectedRows(all []sample, now time.Time, f Frame, greatest bool) map[int64]float64 {
 	sum, most, count := map[int64]float64{}, map[int64]float64{}, map[int64]float64{}
 	end := now.Unix() - now.Unix()%f.Step
 	for _, x := range all {
@@ -39,8 +39,8 @@ func plain(all []sample, now time.Time, f Frame, greatest bool) map[int64]float6
 	return sum
 }
 
-// shown returns the values of the non-empty rows by time.
-func shown(rows []Row) map[int64]float64 {
+// valuesByTime returns the values of the non-empty rows by time.
+func valuesByTime(rows []Row) map[int64]float64 {
 	out := map[int64]float64{}
 	for _, r := range rows {
 		if v, ok := r.Values["v"]; ok {
@@ -85,8 +85,8 @@ func TestFramesShowAveragesMaximaAndGaps(t *testing.T) {
 		}
 		for name, f := range Frames() {
 			for _, greatest := range []bool{false, true} {
-				if diff := cmp.Diff(rounded(plain(all, now, f, greatest)),
-					shown(s.Rows(now, f, greatest))); diff != "" {
+				if diff := cmp.Diff(rounded(expectedRows(all, now, f, greatest)),
+					valuesByTime(s.Rows(now, f, greatest))); diff != "" {
 					t.Fatalf("%s, greatest %t (-want +got):\n%s", name, greatest, diff)
 				}
 			}
@@ -110,13 +110,13 @@ func TestPrependKeepsBothSeries(t *testing.T) {
 		}
 		s.Prepend(&before)
 		for name, f := range Frames() {
-			want := plain(early, now, f, false)
+			want := expectedRows(early, now, f, false)
 			if len(late) > 0 { // the later series wins the step in which it began
 				began := late[0].at.Unix() - late[0].at.Unix()%f.Step
 				maps.DeleteFunc(want, func(at int64, _ float64) bool { return at >= began })
 			}
-			maps.Copy(want, plain(late, now, f, false))
-			if diff := cmp.Diff(rounded(want), shown(s.Rows(now, f, false))); diff != "" {
+			maps.Copy(want, expectedRows(late, now, f, false))
+			if diff := cmp.Diff(rounded(want), valuesByTime(s.Rows(now, f, false))); diff != "" {
 				t.Fatalf("%s (-want +got):\n%s", name, diff)
 			}
 		}
@@ -136,11 +136,11 @@ func TestLongStepsAverageShortOnes(t *testing.T) {
 		values := rapid.SliceOfN(rapid.IntRange(0, 1000), 60, 60).Draw(t, "values")
 		measure(&s, noon, end, func(at time.Time) float64 { return float64(values[at.Minute()] + at.Second()) })
 		sum := 0.0
-		for _, v := range shown(s.Rows(end, Frames()["hour"], false)) {
+		for _, v := range valuesByTime(s.Rows(end, Frames()["hour"], false)) {
 			sum += v
 		}
 		long := 0.0
-		for _, v := range shown(s.Rows(end, Frames()["week"], false)) {
+		for _, v := range valuesByTime(s.Rows(end, Frames()["week"], false)) {
 			long += v
 		}
 		if math.Abs(sum/60-long/2) > 0.001 {
@@ -173,8 +173,8 @@ func TestClockJumpsKeepSpaceBoundedAndLaterRowsCorrect(t *testing.T) {
 		}
 		for _, name := range []string{"minute", "hour", "week"} {
 			f := Frames()[name]
-			got := shown(s.Rows(now, f, false))
-			for at, want := range rounded(plain(all, now, f, false)) {
+			got := valuesByTime(s.Rows(now, f, false))
+			for at, want := range rounded(expectedRows(all, now, f, false)) {
 				// The first two steps may share one with what was measured before.
 				if at >= noon.Unix()+2*f.Step && got[at] != want {
 					t.Fatalf("%s at %d: %g, want %g", name, at, got[at], want)

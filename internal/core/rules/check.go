@@ -130,8 +130,8 @@ func (s *ruleset) within(some []int) (finding, bool) {
 	return f, true
 }
 
-// bundles returns the sets of resources that node-level positive rules tie together, each with those rules, in file
-// order.
+// bundles returns the bundles, in file order. A bundle is a set of resources that positive affinity rules require to
+// share a node; each comes with those rules.
 func (s *ruleset) bundles() []bundle {
 	var out []bundle
 	done := make([]bool, len(s.rules))

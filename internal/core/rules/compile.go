@@ -110,8 +110,9 @@ func (s *Set) group(r *pveconf.HARule) {
 	}
 }
 
-// together forms a bundle. Its members share their node affinity and groups, and are all kept apart from any resource
-// that one of them is kept apart from. Proxmox VE infers no more than that; see [Apart] for the rest.
+// together forms a bundle, a set of resources that must share a node. Its members share their node affinity and groups,
+// and are all kept apart from any resource that one of them is kept apart from. Proxmox VE infers no more than that;
+// see [Apart] for the rest.
 func (s *Set) together(n int, sids []string) {
 	var affinity *NodeAffinity
 	var apart []Apart

@@ -13,8 +13,8 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// three nodes, n1 and n2 in rack r1 of site s1, n3 in rack r1 of site s2.
-func three() []rules.Node {
+// threeNodes returns n1 and n2 in rack r1 of site s1, and n3 in rack r1 of site s2.
+func threeNodes() []rules.Node {
 	return []rules.Node{
 		{Name: "n1", Rack: "r1", Site: "s1"},
 		{Name: "n2", Rack: "r1", Site: "s1"},
@@ -181,7 +181,7 @@ func TestConflictListsSmallestSetOfRules(t *testing.T) {
 	}
 	for name, tt := range tests {
 		t.Run(name, func(t *testing.T) {
-			if diff := cmp.Diff(tt.want, rules.Check(parse(t, tt.rules...), three())); diff != "" {
+			if diff := cmp.Diff(tt.want, rules.Check(parse(t, tt.rules...), threeNodes())); diff != "" {
 				t.Errorf("conflicts differ (-want +got):\n%s", diff)
 			}
 		})
@@ -190,7 +190,7 @@ func TestConflictListsSmallestSetOfRules(t *testing.T) {
 
 func TestTheSmallestContradictionComesFirst(t *testing.T) {
 	got := rules.Check(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "apart apart1 vm:1,vm:3",
-		"apart many1 vm:4,vm:5,vm:6,vm:7"), three())
+		"apart many1 vm:4,vm:5,vm:6,vm:7"), threeNodes())
 	if len(got) != 2 || len(got[0].Rules) != 1 || len(got[1].Rules) != 3 {
 		t.Errorf("got %+v", got)
 	}
@@ -198,9 +198,10 @@ func TestTheSmallestContradictionComesFirst(t *testing.T) {
 
 func TestContradictingRuleIsDroppedAndReported(t *testing.T) {
 	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "apart apart1 vm:1,vm:2",
-		"apart apart2 vm:1,vm:4", "apart off1 vm:1,vm:2 off"), three())
+		"apart apart2 vm:1,vm:4", "apart off1 vm:1,vm:2 off"), threeNodes())
 	const why = "vm:1 and vm:2 must be together (rule with1) but must not share a node (rule apart1)"
-	// As in Proxmox VE, with2 is dropped too, because it is part of the impossible bundle.
+	// As in Proxmox VE, with2 is dropped too, because it is part of the impossible bundle (resources that must share a
+	// node).
 	if diff := cmp.Diff([]rules.Dropped{{"with1", why}, {"with2", why}, {"apart1", why}}, s.Dropped()); diff != "" {
 		t.Errorf("dropped differs (-want +got):\n%s", diff)
 	}
@@ -214,7 +215,7 @@ func TestContradictingRuleIsDroppedAndReported(t *testing.T) {
 
 func TestBundleInheritsRulesOfItsMembers(t *testing.T) {
 	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:2,vm:3", "near near1 vm:3 n1,n2 strict",
-		"apart apart1 vm:1,vm:9", "apart soft1 vm:2,vm:8 soft"), three())
+		"apart apart1 vm:1,vm:9", "apart soft1 vm:2,vm:8 soft"), threeNodes())
 	for _, sid := range []string{"vm:1", "vm:2", "vm:3"} {
 		r := s.Of(sid)
 		if r.Bundle == 0 || len(r.Together) != 2 || slices.Contains(r.Together, sid) {
@@ -236,7 +237,7 @@ func TestBundleInheritsRulesOfItsMembers(t *testing.T) {
 }
 
 func TestNegativeAffinityExtendsToBundles(t *testing.T) {
-	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:3,vm:4", "apart apart1 vm:2,vm:3"), three())
+	s := rules.Compile(parse(t, "with with1 vm:1,vm:2", "with with2 vm:3,vm:4", "apart apart1 vm:2,vm:3"), threeNodes())
 	got := map[string]bool{}
 	for _, sid := range []string{"vm:1", "vm:2", "vm:3", "vm:4"} {
 		for _, a := range s.Of(sid).Apart {
@@ -260,8 +261,8 @@ func TestEmptySetIsUsable(t *testing.T) {
 	}
 }
 
-// anyRules draws few rules about few resources, so that they often contradict one another.
-func anyRules(t *rapid.T) []pveconf.HARule {
+// drawRules generates a few rules about a few resources, so that they often contradict one another.
+func drawRules(t *rapid.T) []pveconf.HARule {
 	sids := []string{"vm:1", "vm:2", "vm:3", "vm:4", "vm:5"}
 	nodes := []string{"n1", "n2", "n3"}
 	var rs []pveconf.HARule
@@ -290,23 +291,23 @@ func anyRules(t *rapid.T) []pveconf.HARule {
 	return rs
 }
 
-// some returns the rules with these IDs.
-func some(rs []pveconf.HARule, ids []string) []pveconf.HARule {
+// rulesWithIDs returns the rules with these IDs.
+func rulesWithIDs(rs []pveconf.HARule, ids []string) []pveconf.HARule {
 	return slices.DeleteFunc(slices.Clone(rs), func(r pveconf.HARule) bool { return !slices.Contains(ids, r.ID) })
 }
 
 func TestEveryReportedConflictIsMinimal(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		rs := anyRules(t)
-		for _, c := range rules.Check(rs, three()) {
-			part := some(rs, c.Rules)
-			if len(rules.Check(part, three())) == 0 {
+		rs := drawRules(t)
+		for _, c := range rules.Check(rs, threeNodes()) {
+			part := rulesWithIDs(rs, c.Rules)
+			if len(rules.Check(part, threeNodes())) == 0 {
 				t.Errorf("%v do not contradict one another: %s", c.Rules, c.Reason)
 			}
 			for i := range part {
-				if left := slices.Delete(slices.Clone(part), i, i+1); len(rules.Check(left, three())) > 0 {
+				if left := slices.Delete(slices.Clone(part), i, i+1); len(rules.Check(left, threeNodes())) > 0 {
 					t.Errorf("%v contradict one another without %s too: %+v",
-						c.Rules, part[i].ID, rules.Check(left, three()))
+						c.Rules, part[i].ID, rules.Check(left, threeNodes()))
 				}
 			}
 		}
@@ -315,7 +316,7 @@ func TestEveryReportedConflictIsMinimal(t *testing.T) {
 
 func TestFirstConflictIsSmallestOfAllRuleSubsets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		rs := anyRules(t)
+		rs := drawRules(t)
 		smallest := len(rs) + 1
 		for mask := range 1 << len(rs) {
 			var ids []string
@@ -324,11 +325,11 @@ func TestFirstConflictIsSmallestOfAllRuleSubsets(t *testing.T) {
 					ids = append(ids, r.ID)
 				}
 			}
-			if len(ids) < smallest && len(rules.Check(some(rs, ids), three())) > 0 {
+			if len(ids) < smallest && len(rules.Check(rulesWithIDs(rs, ids), threeNodes())) > 0 {
 				smallest = len(ids)
 			}
 		}
-		got := rules.Check(rs, three())
+		got := rules.Check(rs, threeNodes())
 		switch {
 		case smallest > len(rs) && len(got) > 0:
 			t.Errorf("no subset is contradictory, but got %+v", got)
@@ -340,8 +341,8 @@ func TestFirstConflictIsSmallestOfAllRuleSubsets(t *testing.T) {
 
 func TestEffectiveRulesAreConsistent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		rs := anyRules(t)
-		s := rules.Compile(rs, three())
+		rs := drawRules(t)
+		s := rules.Compile(rs, threeNodes())
 		var dropped []string
 		for _, d := range s.Dropped() {
 			dropped = append(dropped, d.Rule)
@@ -352,10 +353,10 @@ func TestEffectiveRulesAreConsistent(t *testing.T) {
 		left := slices.DeleteFunc(slices.Clone(rs), func(r pveconf.HARule) bool {
 			return slices.Contains(dropped, r.ID)
 		})
-		if got := rules.Check(left, three()); len(got) > 0 {
+		if got := rules.Check(left, threeNodes()); len(got) > 0 {
 			t.Errorf("still contradicting: %+v", got)
 		}
-		if len(rules.Check(rs, three())) == 0 && len(dropped) > 0 {
+		if len(rules.Check(rs, threeNodes())) == 0 && len(dropped) > 0 {
 			t.Errorf("dropped %v unnecessarily", dropped)
 		}
 	})

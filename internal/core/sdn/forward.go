@@ -29,7 +29,7 @@ type Forward struct {
 	Source netip.Prefix `json:"source,omitzero"`
 }
 
-// Key is the forward's key in the store.
+// Key is the forward's key in the store (the cluster's etcd).
 func (f Forward) Key() string { return ForwardPrefix + f.Protocol + "/" + strconv.Itoa(f.Port) }
 
 // Follow returns the forward updated with the current network of its NIC, looked up in nics. ok is false if that NIC

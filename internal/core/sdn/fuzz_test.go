@@ -12,7 +12,7 @@ func FuzzFiles(f *testing.F) {
 	f.Add(sample[0], sample[1], sample[2])
 	f.Fuzz(func(t *testing.T, zones, vnets, subnets string) {
 		files := sdn.Files{zones, vnets, subnets}
-		applied, problems, err := sdn.Resolve(files, sdn.Applied{}, sampleWorld())
+		applied, problems, err := sdn.Resolve(files, sdn.Applied{}, sampleEnvironment())
 		if err != nil || len(problems) > 0 {
 			return
 		}
@@ -21,7 +21,7 @@ func FuzzFiles(f *testing.F) {
 				t.Errorf("the network %q precedes %q", a, b)
 			}
 		}
-		if _, problems, err := sdn.Resolve(files, applied, sampleWorld()); err != nil || len(problems) > 0 {
+		if _, problems, err := sdn.Resolve(files, applied, sampleEnvironment()); err != nil || len(problems) > 0 {
 			t.Errorf("applying %q again: %v, %v", files, problems, err)
 		}
 	})

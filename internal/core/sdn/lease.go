@@ -9,7 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Lease assigns an address to a guest's NIC, to a node, or by hand to a MAC address. It does not expire.
+// Lease assigns an IP address to a guest's NIC, to a node, or by hand to a MAC address. It does not expire, and is
+// unrelated to a node's HA lease.
 type Lease struct {
 	Network string     `json:"network"`
 	Address netip.Addr `json:"address"`
@@ -21,7 +22,7 @@ type Lease struct {
 	Manual bool `json:"manual,omitempty"`
 }
 
-// Key is the lease's key in the store.
+// Key is the lease's key in the store (the cluster's etcd).
 func (l Lease) Key() string { return LeasePrefix + l.Network + "/" + l.Address.String() }
 
 // NIC is a guest's NIC in a network that has routed subnets.

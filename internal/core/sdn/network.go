@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Keys of the store. The values are JSON of the type named.
+// Keys in the store (the cluster's etcd). The values are JSON of the type named.
 const (
 	Prefix        = "sdn/"
 	AppliedKey    = Prefix + "applied"  // Applied

@@ -34,7 +34,7 @@ const nameRule = "is not a valid name; use 2 to 8 letters and digits, starting w
 
 // resolver turns the sections into networks. It continues after a problem, so that fixing one reveals no other.
 type resolver struct {
-	world    World
+	env      World
 	applied  Applied
 	problems []Problem
 	zones    map[string]Network
@@ -45,7 +45,7 @@ type resolver struct {
 // Resolve returns the networks that the files describe, and why they cannot replace applied. The networks are
 // meaningful only if there is no problem. The error is for a file that cannot be parsed.
 func Resolve(f Files, applied Applied, w World) (Applied, []Problem, error) {
-	r := &resolver{world: w, applied: applied, zones: map[string]Network{}}
+	r := &resolver{env: w, applied: applied, zones: map[string]Network{}}
 	for k, read := range []func(object){ZoneKind: r.zone, VNetKind: r.vnet, SubnetKind: r.subnet} {
 		file, err := f.Sections(Kind(k))
 		if err != nil {
@@ -114,7 +114,7 @@ func (r *resolver) zone(o object) {
 	z.MTU = o.number("mtu", minMTU, maxMTU)
 	z.Nodes = pveconf.SplitList(o.text("nodes"))
 	for _, node := range z.Nodes {
-		if !slices.Contains(r.world.Hosts, node) {
+		if !slices.Contains(r.env.Hosts, node) {
 			o.conflict("nodes", "%s is not a node of this cluster that runs guests; remove it from the list", node)
 		}
 	}
@@ -185,9 +185,9 @@ func (r *resolver) checkName(o object) {
 	if _, ours := r.applied.Network(o.ID); ours {
 		return
 	}
-	if i := slices.IndexFunc(r.world.Interfaces, func(i Interface) bool { return i.Name == o.ID }); i >= 0 {
+	if i := slices.IndexFunc(r.env.Interfaces, func(i Interface) bool { return i.Name == o.ID }); i >= 0 {
 		o.conflict("vnet", "node %s already has an interface named %s; choose another name",
-			r.world.Interfaces[i].Node, o.ID)
+			r.env.Interfaces[i].Node, o.ID)
 	}
 }
 
@@ -268,7 +268,7 @@ func (r *resolver) checkOverlap(o object, n Network, prefix netip.Prefix) {
 		}
 	}
 	// A VLAN is a physical network, in which a node may well have an address.
-	if i, network, found := r.world.overlap(prefix, r.applied); found && n.Type != VLAN {
+	if i, network, found := r.env.overlap(prefix, r.applied); found && n.Type != VLAN {
 		what := "a network of node " + i.Node
 		if i.Node == "" {
 			what = "where the nodes reach storage, a fence device or a tunnel's peer"

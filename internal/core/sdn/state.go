@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Keys of the store that only administration reads.
+// Keys in the store (the cluster's etcd) that only the API for editing networks reads.
 const (
 	RunningKey = Prefix + "running" // the JSON of Files, as they were last applied
 	LockKey    = Prefix + "lock"    // the token of the lock

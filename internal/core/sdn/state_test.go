@@ -26,7 +26,7 @@ func sampleFiles() sdn.Files {
 	}
 }
 
-func sampleWorld() sdn.World {
+func sampleEnvironment() sdn.World {
 	return sdn.World{Hosts: []string{"n1", "n2"}, Interfaces: []sdn.Interface{
 		{Node: "n1", Name: "vmbr0", Addresses: []netip.Prefix{netip.MustParsePrefix("192.0.2.1/24")}},
 		{Node: "n2", Name: "eno2", Addresses: []netip.Prefix{netip.MustParsePrefix("10.100.0.2/24")}},
@@ -36,7 +36,7 @@ func sampleWorld() sdn.World {
 func appliedSample(t *testing.T) sdn.State {
 	t.Helper()
 	s := sdn.State{Pending: sampleFiles()}
-	testutil.Must(t, s.Apply(sampleWorld()))
+	testutil.Must(t, s.Apply(sampleEnvironment()))
 	return s
 }
 
@@ -121,13 +121,13 @@ func TestInvalidConfigurationIsRefused(t *testing.T) {
 		typ, _, _ := strings.Cut(section, ":")
 		k := map[string]sdn.Kind{"vnet": sdn.VNetKind, "subnet": sdn.SubnetKind}[typ]
 		s.Pending[k] += strings.ReplaceAll(section, ";", "\n\t") + "\n"
-		t.Run(section, func(t *testing.T) { wantRefusal(t, s.Apply(sampleWorld()), want) })
+		t.Run(section, func(t *testing.T) { wantRefusal(t, s.Apply(sampleEnvironment()), want) })
 	}
 }
 
 func TestDisconnectingChangeNamesAffectedGuests(t *testing.T) {
 	const subnet = "nat-10.1.0.0-24"
-	w, ip := sampleWorld(), netip.MustParseAddr
+	w, ip := sampleEnvironment(), netip.MustParseAddr
 	w.NICs = []sdn.Attachment{
 		{VMID: 100, Node: "n2", Network: "va"},
 		{VMID: 101, Node: "n1", Network: "va", Static: ip("10.1.0.5")},
@@ -165,7 +165,7 @@ func TestDisconnectingChangeNamesAffectedGuests(t *testing.T) {
 }
 
 func TestAPrivateNetworkLeavesPendingChangesPending(t *testing.T) {
-	s, w := appliedSample(t), sampleWorld()
+	s, w := appliedSample(t), sampleEnvironment()
 	s.Pending[sdn.ZoneKind] += "\nevpn: copied\n"
 	s.Pending[sdn.VNetKind] += "\nvnet: draft\n\tzone wide\n\ttag 10000\n"
 	s.Pending[sdn.SubnetKind] += "\nsubnet: wide-10.100.1.0-24\n\tvnet draft\n"

@@ -12,7 +12,7 @@ import (
 
 const (
 	// StartTimeout is how long a node may take to start its part of a run, or be offline during it, before that is
-	// reported. It covers a restart of the agent.
+	// reported. It covers a restart of the agent (Sauh's per-node daemon).
 	StartTimeout = time.Minute
 	// lateLimit is how long after its scheduled time a run still starts without repeat-missed.
 	lateLimit = 5 * time.Minute
@@ -21,7 +21,7 @@ const (
 	clockCorrection = 3 * time.Hour
 )
 
-// The values of Status.Text other than an error.
+// The results of [Plan.Status] other than a failure.
 const (
 	StatusOK      = "OK"
 	StatusRunning = "running"

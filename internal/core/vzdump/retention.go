@@ -33,7 +33,8 @@ const (
 
 // Candidate is a backup as far as retention is concerned.
 type Candidate struct {
-	// Type, VMID and Identity form the group within which backups are counted.
+	// Type, VMID and Identity form the group within which backups are counted. Identity distinguishes the guest from
+	// others that have had its ID.
 	Type     string
 	VMID     model.VMID
 	Identity string

@@ -12,7 +12,8 @@ import (
 // Empty reports whether s names no guests.
 func (s Selection) Empty() bool { return len(s.VMIDs) == 0 && s.Pool == "" && !s.All }
 
-// Admits reports whether s may select a guest. One that is being created or destroyed must be named.
+// Admits reports whether s may select a guest. One that is being created or destroyed is selected only if s lists its
+// ID.
 func (s Selection) Admits(conf *pveconf.Guest) bool {
 	return len(s.VMIDs) > 0 || !conf.Incomplete()
 }

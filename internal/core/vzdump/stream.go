@@ -6,7 +6,7 @@ import "strings"
 // listens there. It is the value of "dumpdir" with "stdout", or the archive of a restore. Like any path, only root
 // can pass it.
 //
-// The archive is the whole content of the connection. After a successful backup, the agent closes only its own
+// The archive is the whole content of the connection. After a successful backup, the server closes only its own
 // direction, and the command answers with the number of bytes that it has written out, in decimal.
 const StreamPrefix = "unix:"
 

@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// answer is the behavior of a fake host.
-type answer struct {
+// hostBehavior is how a fake host responds to a connection attempt.
+type hostBehavior struct {
 	after time.Duration // negative: never
 	err   error
 }
@@ -27,8 +27,8 @@ type fakeConn struct {
 
 func (c *fakeConn) Close() error { c.closed = true; return nil }
 
-// fakeDial returns a Dialer that simulates the hosts and collects its connections in made.
-func fakeDial(hosts map[string]answer, dialed *[]*fakeConn) *Dialer {
+// fakeDial returns a Dialer that simulates the hosts and collects its connections in dialed.
+func fakeDial(hosts map[string]hostBehavior, dialed *[]*fakeConn) *Dialer {
 	var mu sync.Mutex
 	return &Dialer{Dial: func(ctx context.Context, _, addr string) (net.Conn, error) {
 		a := hosts[addr]
@@ -51,18 +51,18 @@ func fakeDial(hosts map[string]answer, dialed *[]*fakeConn) *Dialer {
 func TestDialerUsesFirstRespondingAddress(t *testing.T) {
 	refused := errors.New("refused")
 	for name, tc := range map[string]struct {
-		hosts map[string]answer
+		hosts map[string]hostBehavior
 		want  string
 		after time.Duration
 	}{
-		"the first responds": {map[string]answer{"a": {}, "b": {}}, "a", 0},
-		"the first is dead":  {map[string]answer{"a": {after: -1}, "b": {}}, "b", 200 * time.Millisecond},
-		"the first refuses":  {map[string]answer{"a": {err: refused}, "b": {}}, "b", 0},
+		"the first responds": {map[string]hostBehavior{"a": {}, "b": {}}, "a", 0},
+		"the first is dead":  {map[string]hostBehavior{"a": {after: -1}, "b": {}}, "b", 200 * time.Millisecond},
+		"the first refuses":  {map[string]hostBehavior{"a": {err: refused}, "b": {}}, "b", 0},
 		"the first is slow": {
-			map[string]answer{"a": {after: 250 * time.Millisecond}, "b": {after: -1}}, "a", 250 * time.Millisecond,
+			map[string]hostBehavior{"a": {after: 250 * time.Millisecond}, "b": {after: -1}}, "a", 250 * time.Millisecond,
 		},
 		"the second overtakes the first": {
-			map[string]answer{"a": {after: 900 * time.Millisecond}, "b": {after: 100 * time.Millisecond}},
+			map[string]hostBehavior{"a": {after: 900 * time.Millisecond}, "b": {after: 100 * time.Millisecond}},
 			"b",
 			900 * time.Millisecond,
 		},
@@ -90,7 +90,7 @@ func TestDialerUsesFirstRespondingAddress(t *testing.T) {
 
 func TestDialerReportsEachAddressesError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		d := fakeDial(map[string]answer{"a": {err: errors.New("a is off")}, "b": {err: errors.New("b is off")}},
+		d := fakeDial(map[string]hostBehavior{"a": {err: errors.New("a is off")}, "b": {err: errors.New("b is off")}},
 			new([]*fakeConn))
 		_, err := d.DialAny(t.Context(), "tcp", []string{"a", "b"})
 		if !errors.Is(err, model.ErrUnavailable) || err.Error() != "connect: a is off\nb is off" {
@@ -106,7 +106,7 @@ func TestDialerEndsWithItsContext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		d := fakeDial(map[string]answer{"a": {after: -1}, "b": {after: -1}}, new([]*fakeConn))
+		d := fakeDial(map[string]hostBehavior{"a": {after: -1}, "b": {after: -1}}, new([]*fakeConn))
 		start := time.Now()
 		if _, err := d.DialAny(ctx, "tcp", []string{"a", "b"}); !errors.Is(err, context.DeadlineExceeded) ||
 			time.Since(start) != time.Second {

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The guard's tests cover EgressBlocker.
+// EgressBlocker is covered by the tests of package guard, the node's self-fencing daemon.
 
 func TestAPacketThatWaitsForAnARPReplyIsDiscarded(t *testing.T) {
 	inNamespace(t)

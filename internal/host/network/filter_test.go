@@ -20,24 +20,24 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// box is a machine on vmbr0: a network namespace in which functions can run.
-type box struct {
+// testHost is a simulated machine on vmbr0: a network namespace in which functions can run.
+type testHost struct {
 	t    *testing.T
 	ip   string
 	work chan func()
 }
 
-// do runs f in the box and returns when it is done.
-func (b *box) do(f func()) {
+// do runs f in the host's namespace and returns when it is done.
+func (b *testHost) do(f func()) {
 	done := make(chan struct{})
 	b.work <- func() { defer close(done); f() }
 	<-done
 }
 
-// plug connects a box to the bridge. tap is the name of the node's end.
-func plug(t *testing.T, tap, mac, ip string) *box {
+// attachHost connects a new host to the bridge. tap is the name of the node's end.
+func attachHost(t *testing.T, tap, mac, ip string) *testHost {
 	t.Helper()
-	b := &box{t: t, ip: ip, work: make(chan func())}
+	b := &testHost{t: t, ip: ip, work: make(chan func())}
 	ready := make(chan netns.NsHandle)
 	go func() {
 		runtime.LockOSThread() // never unlocked
@@ -76,7 +76,7 @@ const chunk = 1 << 16
 type traffic func(timeout time.Duration) bool
 
 // listen runs a TCP echo server.
-func (b *box) listen(port int) {
+func (b *testHost) listen(port int) {
 	b.t.Helper()
 	b.do(func() {
 		l, err := net.Listen("tcp4", fmt.Sprintf("%s:%d", b.ip, port))
@@ -106,14 +106,14 @@ func (b *box) listen(port int) {
 	})
 }
 
-// dial connects to another box, or returns nil if it does not respond.
-func (b *box) dial(to *box, port int) net.Conn { return b.dialWithin(to, port, time.Minute) }
+// dial connects to another host, or returns nil if it does not respond.
+func (b *testHost) dial(to *testHost, port int) net.Conn { return b.dialWithin(to, port, time.Minute) }
 
-func (b *box) reaches(to *box, port int) traffic {
+func (b *testHost) reaches(to *testHost, port int) traffic {
 	return func(timeout time.Duration) bool { return b.dialWithin(to, port, timeout) != nil }
 }
 
-func (b *box) dialWithin(to *box, port int, timeout time.Duration) (c net.Conn) {
+func (b *testHost) dialWithin(to *testHost, port int, timeout time.Duration) (c net.Conn) {
 	b.do(func() { c, _ = net.DialTimeout("tcp4", fmt.Sprintf("%s:%d", to.ip, port), timeout) })
 	if c != nil {
 		b.t.Cleanup(func() { _ = c.Close() })
@@ -121,7 +121,7 @@ func (b *box) dialWithin(to *box, port int, timeout time.Duration) (c net.Conn) 
 	return c
 }
 
-func answers(c net.Conn) traffic {
+func echoes(c net.Conn) traffic {
 	return func(timeout time.Duration) bool {
 		_ = c.SetDeadline(time.Now().Add(timeout))
 		_, _ = c.Write([]byte("x"))
@@ -130,9 +130,9 @@ func answers(c net.Conn) traffic {
 	}
 }
 
-func (b *box) pings(to *box) traffic {
+func (b *testHost) pings(to *testHost) traffic {
 	// otherwise the kernel waits a second for the reply to a request that earlier rules dropped
-	for _, x := range []*box{to, b} {
+	for _, x := range []*testHost{to, b} {
 		x.do(func() { run(b.t, "neigh flush all") })
 	}
 	return func(timeout time.Duration) (ok bool) {
@@ -150,15 +150,15 @@ func parsed(t *testing.T, kind firewall.Kind, text string) *firewall.File {
 	return f
 }
 
-// lab has a guest with a filtered NIC, one with an unfiltered NIC, and another machine, on one bridge.
-type lab struct {
-	t                   *testing.T
-	filter              Filter
-	guest, other, plain *box
-	arrived             bool
+// testbed has a guest with a filtered NIC, one with an unfiltered NIC, and another machine, on one bridge.
+type testbed struct {
+	t                        *testing.T
+	filter                   Filter
+	guest, other, unfiltered *testHost
+	arrived                  bool
 }
 
-func newLab(t *testing.T) *lab {
+func newTestbed(t *testing.T) *testbed {
 	t.Helper()
 	inNamespace(t)
 	if _, err := exec.LookPath("nft"); err != nil {
@@ -172,19 +172,19 @@ func newLab(t *testing.T) *lab {
 		!errors.Is(err, fs.ErrNotExist) {
 		t.Fatal(err) // as on a node that enables it for no other bridge
 	}
-	r := &lab{
-		t: t, guest: plug(t, "tap100i0", "bc:24:11:00:00:01", "10.0.0.1"),
-		other: plug(t, "eth9", "02:00:00:00:00:02", "10.0.0.2"),
-		plain: plug(t, "tap101i0", "bc:24:11:00:00:03", "10.0.0.3"),
+	r := &testbed{
+		t: t, guest: attachHost(t, "tap100i0", "bc:24:11:00:00:01", "10.0.0.1"),
+		other:      attachHost(t, "eth9", "02:00:00:00:00:02", "10.0.0.2"),
+		unfiltered: attachHost(t, "tap101i0", "bc:24:11:00:00:03", "10.0.0.3"),
 	}
-	for _, b := range []*box{r.guest, r.other, r.plain} {
+	for _, b := range []*testHost{r.guest, r.other, r.unfiltered} {
 		b.listen(22)
 		b.listen(80)
 	}
 	return r
 }
 
-func (r *lab) set(cluster, guest string) {
+func (r *testbed) set(cluster, guest string) {
 	r.t.Helper()
 	must(r.t, r.filter.Set(r.t.Context(), parsed(r.t, firewall.OfCluster, cluster), []firewall.Guest{{
 		VMID: model.VMID(100), File: parsed(r.t, firewall.OfGuest, guest), Arrived: r.arrived,
@@ -193,7 +193,7 @@ func (r *lab) set(cluster, guest string) {
 }
 
 // want waits long for traffic that should pass, and only briefly for traffic that should not.
-func (r *lab) want(what string, try traffic, want bool) {
+func (r *testbed) want(what string, try traffic, want bool) {
 	r.t.Helper()
 	timeout := 300 * time.Millisecond
 	if want {
@@ -205,7 +205,7 @@ func (r *lab) want(what string, try traffic, want bool) {
 }
 
 func TestGuestTrafficFollowsItsRules(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set("", on)
 	r.want("the cluster's firewall is off, port 80", r.other.reaches(r.guest, 80), true)
@@ -219,24 +219,24 @@ func TestGuestTrafficFollowsItsRules(t *testing.T) {
 	r.want("a ping", r.other.pings(r.guest), false)
 	r.want("a ping from the guest", r.guest.pings(r.other), true)
 	r.want("a connection opened by the guest", r.guest.reaches(r.other, 80), true)
-	r.want("port 80 of a NIC without firewall=1", r.other.reaches(r.plain, 80), true)
-	r.want("port 80 of the guest from there", r.plain.reaches(r.guest, 80), false)
+	r.want("port 80 of a NIC without firewall=1", r.other.reaches(r.unfiltered, 80), true)
+	r.want("port 80 of the guest from there", r.unfiltered.reaches(r.guest, 80), false)
 
 	old := r.other.dial(r.guest, 22)
 	r.set(on, on+"policy_out: DROP\n")
 	r.want("port 22 after its rule was removed", r.other.reaches(r.guest, 22), false)
 	r.want("a ping from the guest with policy_out DROP", r.guest.pings(r.other), false)
-	r.want("an existing connection", answers(old), true)
+	r.want("an existing connection", echoes(old), true)
 	r.set("", on)
 	r.want("port 80 when the cluster's firewall is off again", r.other.reaches(r.guest, 80), true)
-	r.want("a connection that predates the firewall", answers(before), true)
+	r.want("a connection that predates the firewall", echoes(before), true)
 	if out, _ := exec.Command("nft", "list", "tables").Output(); strings.Contains(string(out), "sauh") {
 		t.Errorf("tables are left:\n%s", out)
 	}
 }
 
 func TestGuestCannotSpoofAddresses(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	own := on + "policy_in: ACCEPT\n[IPSET ipfilter-net0]\n10.0.0.1\n"
 	r.set(on, own)
@@ -252,7 +252,7 @@ func TestGuestCannotSpoofAddresses(t *testing.T) {
 }
 
 func TestConnectionsSurviveIncomingMigration(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	c := r.other.dial(r.guest, 80) // not tracked yet, as on a migration target
 	if c == nil {
@@ -260,15 +260,15 @@ func TestConnectionsSurviveIncomingMigration(t *testing.T) {
 	}
 	r.arrived = true
 	r.set(on, on+"policy_out: DROP\n")
-	r.want("the connection", answers(c), true)
+	r.want("the connection", echoes(c), true)
 	r.want("a new one", r.other.reaches(r.guest, 80), false)
 	r.arrived = false
 	r.set(on, on+"policy_out: DROP\n")
-	r.want("the connection later", answers(c), true)
+	r.want("the connection later", echoes(c), true)
 }
 
 func TestConnectionsInVLANAreTracked(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	for _, tap := range []string{"tap100i0", "eth9"} {
 		must(t, setTapFilter(link(t, tap), Tap{Name: tap, Tag: 5}))
 	}
@@ -289,11 +289,11 @@ func TestConnectionsInVLANAreTracked(t *testing.T) {
 
 // The node tracked the connection, missed the traffic on another node, and then gets the guest back.
 func TestConnectionsSurviveReturnMigration(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set(on, on)
 	c := r.guest.dial(r.other, 80)
-	if c == nil || !answers(c)(time.Minute) {
+	if c == nil || !echoes(c)(time.Minute) {
 		t.Fatal("no connection")
 	}
 	r.set(on, on+"policy_in: ACCEPT\n")
@@ -308,11 +308,11 @@ func TestConnectionsSurviveReturnMigration(t *testing.T) {
 		}
 	}
 	r.set(on, on)
-	r.want("the connection", answers(c), true)
+	r.want("the connection", echoes(c), true)
 }
 
 func TestExternallyRemovedRulesAreRestored(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	const on = "[OPTIONS]\nenable: 1\n"
 	r.set(on, on)
 	if out, err := exec.Command("nft", "flush", "ruleset").CombinedOutput(); err != nil {

@@ -21,7 +21,7 @@ type nicIDs struct {
 	byIdentity map[string]firewall.NICID // nil until they were read from the kernel
 }
 
-// load reads the IDs from the rules that were installed before the agent restarted.
+// load reads the IDs from the rules that were installed before this process started.
 func (n *nicIDs) load(ctx context.Context) error {
 	if n.byIdentity != nil {
 		return nil

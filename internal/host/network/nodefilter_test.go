@@ -18,14 +18,14 @@ import (
 	"sauh.dev/sauh/internal/core/firewall"
 )
 
-// enterNode gives the test's own namespace an address on the bridge, and returns it as a box.
-func enterNode(t *testing.T) *box {
+// enterNode gives the test's own namespace an address on the bridge, and returns it as a host.
+func enterNode(t *testing.T) *testHost {
 	t.Helper()
 	run(t, "link set lo up")
 	run(t, "addr add 10.0.0.9/24 dev vmbr0")
 	ns, err := netns.Get()
 	must(t, err)
-	b := &box{t: t, ip: "10.0.0.9", work: make(chan func())}
+	b := &testHost{t: t, ip: "10.0.0.9", work: make(chan func())}
 	go func() {
 		runtime.LockOSThread() // the thread ends with the goroutine
 		if err := netns.Set(ns); err != nil {
@@ -43,8 +43,8 @@ func enterNode(t *testing.T) *box {
 const enabled = "[OPTIONS]\nenable: 1\n"
 
 func TestNodeRules(t *testing.T) {
-	r := newLab(t)
-	node, member, admin, stranger := enterNode(t), r.other, r.plain, r.guest
+	r := newTestbed(t)
+	node, member, admin, stranger := enterNode(t), r.other, r.unfiltered, r.guest
 	node.listen(22)
 	node.listen(80)
 	node.listen(3300)
@@ -112,7 +112,7 @@ func TestNodeRules(t *testing.T) {
 }
 
 func TestLoggedPacketsNameTheirGuestOrNode(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	node := enterNode(t)
 	const cluster = enabled + "log_ratelimit: enable=0\n[group web]\nOUT HTTP(DROP) -log warning\n"
 	r.set(cluster, enabled+"log_level_in: info\n[RULES]\nGROUP web\n")
@@ -133,7 +133,7 @@ func TestLoggedPacketsNameTheirGuestOrNode(t *testing.T) {
 			`DPT=22$`: r.other.reaches(r.guest, 22),
 		`^100 4 tap100i0-OUT .* DROP: OUT=tap100i0 SRC=10.0.0.1 DST=10.0.0.2 .* ` +
 			`DPT=80$`: r.guest.reaches(r.other, 80),
-		`^0 3 host-IN .* DROP: IN=vmbr0 SRC=10.0.0.2 DST=10.0.0.9 LEN=84 PROTO=ICMP TYPE=8 CODE=0$`: r.other.pings(&box{
+		`^0 3 host-IN .* DROP: IN=vmbr0 SRC=10.0.0.2 DST=10.0.0.9 LEN=84 PROTO=ICMP TYPE=8 CODE=0$`: r.other.pings(&testHost{
 			t: t, ip: node.ip, work: r.other.work, // the node's thread is busy reading the log
 		}),
 	} {

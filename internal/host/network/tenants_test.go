@@ -22,8 +22,8 @@ const (
 	everyMAC = "ff:ff:ff:ff:ff:ff"
 )
 
-// setBoth filters guest 100 and the box plain, as guest 101.
-func (r *lab) setBoth(first, second string) {
+// setBoth filters guest 100, and the otherwise unfiltered guest as guest 101.
+func (r *testbed) setBoth(first, second string) {
 	r.t.Helper()
 	must(r.t, r.filter.Set(r.t.Context(), parsed(r.t, firewall.OfCluster, enabled), []firewall.Guest{{
 		VMID: 100, File: parsed(r.t, firewall.OfGuest, first),
@@ -76,8 +76,8 @@ func bigEndian(n uint16) uint16 {
 	return binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, n))
 }
 
-// packetSocket opens a socket for all IP packets of the box's NIC.
-func (b *box) packetSocket() (fd, index int) {
+// packetSocket opens a socket for all IP packets of the host's NIC.
+func (b *testHost) packetSocket() (fd, index int) {
 	b.do(func() {
 		var err error
 		if fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK,
@@ -92,7 +92,7 @@ func (b *box) packetSocket() (fd, index int) {
 }
 
 // send sends an IP packet as it is to a MAC address.
-func (b *box) send(mac string, packet []byte) {
+func (b *testHost) send(mac string, packet []byte) {
 	b.t.Helper()
 	fd, index := b.packetSocket()
 	defer unix.Close(fd)
@@ -106,8 +106,8 @@ func (b *box) send(mac string, packet []byte) {
 	must(b.t, unix.Sendto(fd, packet, 0, to))
 }
 
-// delivers sends a packet and reports whether it arrives at another box's NIC.
-func (b *box) delivers(to *box, mac string, packet []byte) traffic {
+// delivers sends a packet and reports whether it arrives at another host's NIC.
+func (b *testHost) delivers(to *testHost, mac string, packet []byte) traffic {
 	return func(timeout time.Duration) bool {
 		fd, _ := to.packetSocket()
 		f := os.NewFile(uintptr(fd), "packets")
@@ -124,11 +124,11 @@ func (b *box) delivers(to *box, mac string, packet []byte) traffic {
 }
 
 func TestForgedConnectionsDoNotPassAGuestsRules(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	r.setBoth(enabled+"[RULES]\nIN ACCEPT -p udp -dport 80\nIN ACCEPT -p icmp\n", enabled)
 	const bystanderMAC = "02:00:00:00:00:04"
-	bystander := plug(t, "eth8", bystanderMAC, "10.0.0.4")
-	for name, n := range map[string]*box{"a filtered guest": r.plain, "another machine": r.other} {
+	bystander := attachHost(t, "eth8", bystanderMAC, "10.0.0.4")
+	for name, n := range map[string]*testHost{"a filtered guest": r.unfiltered, "another machine": r.other} {
 		service, own := "10.0.0.1:53", n.ip+":5000"
 		r.want(name+" forges a packet", n.delivers(bystander, bystanderMAC, udp(service, own)), true)
 		r.want(name+" replies to its own packet", n.delivers(r.guest, guestMAC, udp(own, service)), false)
@@ -141,8 +141,8 @@ func TestForgedConnectionsDoNotPassAGuestsRules(t *testing.T) {
 		r.want(name+" forges a packet that a rule accepts", n.delivers(r.guest, guestMAC, udp(service, own)), true)
 		r.want(name+" replies to that packet", n.delivers(r.guest, guestMAC, udp(own, service)), false)
 	}
-	r.plain.send(otherMAC, udp("[fd00::1]:53", "[fd00::3]:5000"))
-	r.want("IPv6", r.plain.delivers(r.guest, guestMAC, udp("[fd00::3]:5000", "[fd00::1]:53")), false)
+	r.unfiltered.send(otherMAC, udp("[fd00::1]:53", "[fd00::3]:5000"))
+	r.want("IPv6", r.unfiltered.delivers(r.guest, guestMAC, udp("[fd00::3]:5000", "[fd00::1]:53")), false)
 
 	// A forged entry does not keep the guest from making that connection itself.
 	r.want("the guest's request", r.guest.delivers(r.other, otherMAC, udp("10.0.0.1:53", "10.0.0.2:5000")), true)
@@ -150,31 +150,31 @@ func TestForgedConnectionsDoNotPassAGuestsRules(t *testing.T) {
 }
 
 func TestTwoFilteredGuestsEachApplyTheirOwnRules(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	const closed = enabled + "policy_out: DROP\n"
 	r.setBoth(closed+"[RULES]\nOUT ACCEPT -p tcp -dport 22,80\nOUT ACCEPT -p udp\n",
 		closed+"[RULES]\nIN HTTP(ACCEPT)\nIN ACCEPT -p udp\n")
-	c := r.guest.dial(r.plain, 80)
+	c := r.guest.dial(r.unfiltered, 80)
 	if c == nil {
 		t.Fatal("no connection that both allow")
 	}
-	r.want("a port that only the sender allows", r.guest.reaches(r.plain, 22), false)
-	r.want("the other direction", r.plain.reaches(r.guest, 80), false)
+	r.want("a port that only the sender allows", r.guest.reaches(r.unfiltered, 22), false)
+	r.want("the other direction", r.unfiltered.reaches(r.guest, 80), false)
 	request := udp("10.0.0.1:5000", "10.0.0.3:9")
-	r.want("a request", r.guest.delivers(r.plain, plainMAC, request), true)
-	r.want("an ICMP error about it", r.plain.delivers(r.guest, guestMAC, icmpError("10.0.0.3", request)), true)
+	r.want("a request", r.guest.delivers(r.unfiltered, plainMAC, request), true)
+	r.want("an ICMP error about it", r.unfiltered.delivers(r.guest, guestMAC, icmpError("10.0.0.3", request)), true)
 
 	r.setBoth(closed, closed)
-	r.want("the connection after a change of rules", answers(c), true)
+	r.want("the connection after a change of rules", echoes(c), true)
 	r.filter = Filter{}
 	r.setBoth(closed, closed)
-	r.want("the connection after a restart of the agent", answers(c), true)
+	r.want("the connection after a restart of the agent", echoes(c), true)
 	r.want("a stray packet after the restart",
 		r.other.delivers(r.guest, guestMAC, tcp("10.0.0.2:1", "10.0.0.1:2", ack)), false)
 }
 
 func TestANewGuestDoesNotInheritConnections(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	request, reply := udp("10.0.0.1:53", "10.0.0.2:5000"), udp("10.0.0.2:5000", "10.0.0.1:53")
 	connect := func() {
 		t.Helper()
@@ -188,7 +188,7 @@ func TestANewGuestDoesNotInheritConnections(t *testing.T) {
 	r.want("the reply, to a new guest with the same ID", r.other.delivers(r.guest, guestMAC, reply), false)
 
 	connect()
-	c := r.plain.dial(r.other, 80)
+	c := r.unfiltered.dial(r.other, 80)
 	used := map[firewall.NICID]bool{}
 	for id := firewall.FirstNICID; id <= firewall.LastNICID; id++ {
 		used[id] = id != r.filter.ids.byIdentity["tap100i0 "+guestMAC]
@@ -197,7 +197,7 @@ func TestANewGuestDoesNotInheritConnections(t *testing.T) {
 	must(t, err)
 	r.want("the reply, to a NIC that gets the same NIC ID", r.other.delivers(r.guest, guestMAC, reply), false)
 	r.setBoth(enabled, enabled+"policy_out: DROP\n")
-	r.want("another guest's connection", answers(c), true)
+	r.want("another guest's connection", echoes(c), true)
 	used[id] = true
 	if id, err := freshID(used); err == nil {
 		t.Errorf("got ID %#x although all are in use", id)
@@ -205,7 +205,7 @@ func TestANewGuestDoesNotInheritConnections(t *testing.T) {
 }
 
 func TestAStrayPacketDoesNotOpenAPortAfterAMigration(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	r.arrived = true
 	r.set(enabled, enabled)
 	const from, to = "10.0.0.2:5000", "10.0.0.77:22" // the guest does not have this address, so it sends no reset
@@ -215,7 +215,7 @@ func TestAStrayPacketDoesNotOpenAPortAfterAMigration(t *testing.T) {
 }
 
 func TestBridgedPacketsDoNotOpenTheNodesFirewall(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	node := enterNode(t)
 	var service net.PacketConn
 	node.do(func() { service, _ = net.ListenPacket("udp4", "10.0.0.9:53") })
@@ -229,7 +229,7 @@ func TestBridgedPacketsDoNotOpenTheNodesFirewall(t *testing.T) {
 		firewall.Node{}))
 	reaches := func(mac, from string) traffic {
 		return func(timeout time.Duration) bool {
-			r.plain.send(mac, udp(from, "10.0.0.9:53"))
+			r.unfiltered.send(mac, udp(from, "10.0.0.9:53"))
 			must(t, service.SetReadDeadline(time.Now().Add(timeout)))
 			_, _, err := service.ReadFrom(make([]byte, 1))
 			return err == nil
@@ -239,14 +239,14 @@ func TestBridgedPacketsDoNotOpenTheNodesFirewall(t *testing.T) {
 	for cluster, from := range map[string]string{"": "10.0.0.3:5000", enabled: "10.0.0.3:5001"} {
 		r.set(cluster, enabled)
 		r.want("a packet that a rule accepts", reaches(nodeMAC, "10.0.0.3:1"), true)
-		r.want("a packet with the node's address", r.plain.delivers(r.other, otherMAC, udp("10.0.0.9:53", from)), true)
+		r.want("a packet with the node's address", r.unfiltered.delivers(r.other, otherMAC, udp("10.0.0.9:53", from)), true)
 		r.want("the reply to it", reaches(nodeMAC, from), false)
 		r.want("the reply as a broadcast", reaches(everyMAC, from), false)
 	}
 }
 
 func TestAFilteredGuestTalksToItsNodeAndThroughIt(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	node := enterNode(t)
 	node.listen(80)
 	run(t, "link set eth9 nomaster")
@@ -266,7 +266,7 @@ func TestAFilteredGuestTalksToItsNodeAndThroughIt(t *testing.T) {
 		`add rule ip nat out oifname "eth9" snat to 192.0.2.1`,
 		`add rule ip nat in iifname "eth9" tcp dport { 22, 80 } dnat to 10.0.0.1`,
 	}, "\n")+"\n"))
-	public := &box{ip: "192.0.2.1"}
+	public := &testHost{ip: "192.0.2.1"}
 
 	r.set(enabled, enabled)
 	r.want("to the node", r.guest.reaches(node, 80), true)
@@ -280,7 +280,7 @@ func TestAFilteredGuestTalksToItsNodeAndThroughIt(t *testing.T) {
 }
 
 func TestIPFilterDropsNeighborAdvertisementsForOtherAddresses(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	const linkLocal = "fe80::be24:11ff:fe00:1"
 	advertises := func(target string) traffic {
 		message := append([]byte{136, 0, 0, 0, 0x20, 0, 0, 0}, netip.MustParseAddr(target).AsSlice()...)
@@ -299,22 +299,22 @@ func TestIPFilterDropsNeighborAdvertisementsForOtherAddresses(t *testing.T) {
 }
 
 func TestMalformedPacketsDoNotDisturbTracking(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	r.set(enabled, enabled)
 	truncated := udp("10.0.0.3:1", "10.0.0.1:2")[:24]
-	r.plain.send(otherMAC, truncated)
-	r.want("a truncated packet", r.plain.delivers(r.guest, guestMAC, truncated), false)
+	r.unfiltered.send(otherMAC, truncated)
+	r.want("a truncated packet", r.unfiltered.delivers(r.guest, guestMAC, truncated), false)
 	r.want("a connection", r.guest.reaches(r.other, 80), true)
 }
 
 func TestFloodedPacketDoesNotChangeConnectionOwner(t *testing.T) {
-	r := newLab(t)
+	r := newTestbed(t)
 	const accepting, unknownMAC = enabled + "policy_in: ACCEPT\n", "02:00:00:00:00:99"
 	for _, c := range []struct {
-		owner         *box
+		owner         *testHost
 		mac           string
 		first, second string
-	}{{r.guest, guestMAC, enabled, accepting}, {r.plain, plainMAC, accepting, enabled}} {
+	}{{r.guest, guestMAC, enabled, accepting}, {r.unfiltered, plainMAC, accepting, enabled}} {
 		r.setBoth(c.first, c.second)
 		own, server := c.owner.ip+":5000", "10.0.0.2:53"
 		r.want("the request", c.owner.delivers(r.other, otherMAC, udp(own, server)), true)

@@ -82,8 +82,9 @@ func packet(tag int) []byte {
 	return append(b, make([]byte, 100)...)
 }
 
-// wantHeard checks who receives a packet that a NIC sends: "b", or "b:5" with a tag, in the order of creation.
-func (n *nicSet) wantHeard(from tapEnd, tag int, want string) {
+// wantReceivers checks which NICs receive a packet that a NIC sends: "b", or "b:5" with a tag, in the order of
+// creation.
+func (n *nicSet) wantReceivers(from tapEnd, tag int, want string) {
 	n.t.Helper()
 	_, err := from.Write(packet(tag))
 	must(n.t, err)
@@ -129,11 +130,11 @@ func TestNICIsConfinedToItsVLAN(t *testing.T) {
 		{trunk, 6, ""},
 		{trunk, 0, "plain"},
 	} {
-		n.wantHeard(c.from, c.tag, c.want)
+		n.wantReceivers(c.from, c.tag, c.want)
 	}
 	// A change applies while the NIC is in use.
 	must(t, EnsureTap(t.Context(), Tap{Name: "seven", Bridge: "vmbr0"}))
-	n.wantHeard(plain, 0, "seven trunk")
+	n.wantReceivers(plain, 0, "seven trunk")
 }
 
 func TestNICIsLimitedToItsRate(t *testing.T) {
@@ -191,6 +192,6 @@ func TestVLANAwareBridgeSeparatesVLANs(t *testing.T) {
 	n := &nicSet{t: t}
 	five, plain := n.add(Tap{Name: "five", Tag: 5}), n.add(Tap{Name: "plain"})
 	n.add(Tap{Name: "also5", Tag: 5})
-	n.wantHeard(five, 0, "plain:5 also5")
-	n.wantHeard(plain, 0, "")
+	n.wantReceivers(five, 0, "plain:5 also5")
+	n.wantReceivers(plain, 0, "")
 }

@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// BootTime returns CLOCK_BOOTTIME: the time since the machine booted, including suspension. All leases use it, because
-// it neither jumps when the date is set nor stops while the machine is suspended.
+// BootTime returns CLOCK_BOOTTIME: the time since the machine booted, including suspension. The nodes' HA leases use
+// it, because it neither jumps when the date is set nor stops while the machine is suspended.
 func BootTime() time.Duration {
 	if since := simulatedBoot.Load(); since != nil {
 		return time.Since(*since)

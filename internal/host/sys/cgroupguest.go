@@ -8,14 +8,14 @@ import (
 	"strconv"
 )
 
-// DiskCgroup is the child of a container's cgroup that holds its qemu-storage-daemon and volume server, and nothing
-// else.
+// DiskCgroup is the child of a container's cgroup that holds only the processes that serve its volumes:
+// qemu-storage-daemon and Sauh's volume server.
 const DiskCgroup = "disk"
 
 // Child returns the cgroup with the given name below c. It need not exist.
 func (c Cgroup) Child(name string) Cgroup { return Cgroup(filepath.Join(string(c), name)) }
 
-// HasDiskCgroup reports whether c is the cgroup of a container with a storage daemon.
+// HasDiskCgroup reports whether c is the cgroup of a container with a qemu-storage-daemon.
 func (c Cgroup) HasDiskCgroup() bool {
 	_, err := os.Stat(string(c.Child(DiskCgroup)))
 	return err == nil

@@ -45,10 +45,10 @@ func (c Confinement) Start(cmd *exec.Cmd) error {
 	}
 	defer procs.Close()
 	// A shell enters the cgroup and then execs the program. SysProcAttr.CgroupFD is not an option: a child that is
-	// created in a cgroup that the guard is freezing never reaches its exec, and until it does, Go's vfork blocks the
-	// whole agent, including lease renewals. The kernel checks the credentials of the process that opened the file
-	// (Linux 5.16), so the shell needs no privileges. It also resets oom_score_adj, so that children do not inherit the
-	// agent's OOM protection.
+	// created in a cgroup that the guard (the node's self-fencing daemon) is freezing never reaches its exec. Until it
+	// does, Go's vfork blocks this whole process, including the renewal of the node's HA lease. The kernel checks the
+	// credentials of the process that opened the file (Linux 5.16), so the shell needs no privileges. It also resets
+	// oom_score_adj, so that children do not inherit this process's OOM protection.
 	cmd.Args = append([]string{
 		"sh", "-c", `echo 0 >/proc/self/oom_score_adj; echo 0 >&0 && exec "$0" "$@" </dev/null`, cmd.Path,
 	}, cmd.Args[1:]...)

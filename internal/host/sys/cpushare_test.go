@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// controlled returns a directory that looks like a cgroup with the cpu controller.
-func controlled(t *testing.T) Cgroup {
+// fakeCPUCgroup returns a directory that looks like a cgroup with the cpu controller.
+func fakeCPUCgroup(t *testing.T) Cgroup {
 	t.Helper()
 	dir := t.TempDir()
 	for _, f := range []string{"cpu.max", "cpu.weight"} {
@@ -31,7 +31,7 @@ func TestShareCPUSetsLimitAndWeight(t *testing.T) {
 	}{
 		{1.5, 2048, "150000 100000", "2048"}, {0, 0, "max 100000", "100"}, {0, 262144, "max 100000", "10000"},
 	} {
-		g := controlled(t)
+		g := fakeCPUCgroup(t)
 		if err := g.ShareCPU(c.cpus, c.weight); err != nil {
 			t.Fatal(err)
 		}

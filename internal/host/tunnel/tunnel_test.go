@@ -32,20 +32,22 @@ func local() (outside, inside process) {
 	return process{r1, w2}, process{r2, w1}
 }
 
-// cable is the network between the ends, and the listener of the accepting one.
-type cable struct {
+// fakeNetwork is the network between the tunnel's ends, and the listener of the accepting one.
+type fakeNetwork struct {
 	conns  chan net.Conn
 	closed chan struct{}
 
 	mu   sync.Mutex
 	dead bool // drops everything silently
-	all  []*wire
+	all  []*fakeConn
 }
 
-func newCable() *cable { return &cable{conns: make(chan net.Conn), closed: make(chan struct{})} }
+func newFakeNetwork() *fakeNetwork {
+	return &fakeNetwork{conns: make(chan net.Conn), closed: make(chan struct{})}
+}
 
-// wire is one connection with packets in flight, which are lost when the cable fails.
-type wire struct {
+// fakeConn is one connection with packets in flight, which are lost when the network fails.
+type fakeConn struct {
 	net.Conn
 	packets   chan []byte
 	dead      chan struct{}
@@ -55,13 +57,13 @@ type wire struct {
 	lossy     bool
 }
 
-func newWire(c net.Conn, dead chan struct{}) *wire {
-	w := &wire{Conn: c, packets: make(chan []byte, 16), dead: dead, closed: make(chan struct{})}
+func newFakeConn(c net.Conn, dead chan struct{}) *fakeConn {
+	w := &fakeConn{Conn: c, packets: make(chan []byte, 16), dead: dead, closed: make(chan struct{})}
 	go w.forward()
 	return w
 }
 
-func (w *wire) forward() {
+func (w *fakeConn) forward() {
 	defer w.Conn.Close()
 	for {
 		select {
@@ -87,7 +89,7 @@ func (w *wire) forward() {
 	}
 }
 
-func (w *wire) sever() bool {
+func (w *fakeConn) sever() bool {
 	select {
 	case <-w.dead:
 		return true
@@ -96,7 +98,7 @@ func (w *wire) sever() bool {
 	}
 }
 
-func (w *wire) Write(b []byte) (int, error) {
+func (w *fakeConn) Write(b []byte) (int, error) {
 	select {
 	case w.packets <- bytes.Clone(b):
 		return len(b), nil
@@ -106,17 +108,17 @@ func (w *wire) Write(b []byte) (int, error) {
 }
 
 // SetWriteDeadline does not affect data in flight, as in a kernel.
-func (w *wire) SetWriteDeadline(time.Time) error { return nil }
+func (w *fakeConn) SetWriteDeadline(time.Time) error { return nil }
 
-func (w *wire) Close() error {
+func (w *fakeConn) Close() error {
 	w.once.Do(func() { close(w.closed) })
 	return w.SetReadDeadline(time.Unix(1, 0)) // interrupts the reader; written data is still sent
 }
 
-func (c *cable) dial(ctx context.Context, _ int) (net.Conn, error) {
+func (c *fakeNetwork) dial(ctx context.Context, _ int) (net.Conn, error) {
 	a, b := net.Pipe()
 	dead := make(chan struct{})
-	near, far := newWire(a, dead), newWire(b, dead)
+	near, far := newFakeConn(a, dead), newFakeConn(b, dead)
 	c.mu.Lock()
 	gone := c.dead
 	c.all = append(c.all, near)
@@ -134,9 +136,9 @@ func (c *cable) dial(ctx context.Context, _ int) (net.Conn, error) {
 	return nil, errors.Join(ctx.Err(), near.Close(), far.Close())
 }
 
-// cut fails all connections, including new ones, until repair. If broken is set, they return errors; otherwise they
-// drop data silently.
-func (c *cable) cut(broken bool) {
+// partition fails all connections, including new ones, until repair. If broken is set, they return errors; otherwise
+// they drop data silently.
+func (c *fakeNetwork) partition(broken bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.dead = true
@@ -149,13 +151,13 @@ func (c *cable) cut(broken bool) {
 	c.all = nil
 }
 
-func (c *cable) repair() {
+func (c *fakeNetwork) repair() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.dead = false
 }
 
-func (c *cable) Accept() (net.Conn, error) {
+func (c *fakeNetwork) Accept() (net.Conn, error) {
 	select {
 	case conn := <-c.conns:
 		return conn, nil
@@ -164,28 +166,28 @@ func (c *cable) Accept() (net.Conn, error) {
 	}
 }
 
-func (c *cable) Close() error   { close(c.closed); return nil }
-func (c *cable) Addr() net.Addr { return nil }
+func (c *fakeNetwork) Close() error   { close(c.closed); return nil }
+func (c *fakeNetwork) Addr() net.Addr { return nil }
 
-// joined is a pair of processes with a tunnel between them.
-type joined struct {
-	*cable
+// tunnelPair is a pair of processes with a tunnel between them.
+type tunnelPair struct {
+	*fakeNetwork
 	near, far process
 	ends      sync.WaitGroup
 	errs      [2]error
 }
 
-func join(ctx context.Context, keys ...string) *joined {
-	j := &joined{cable: newCable()}
+func newTunnelPair(ctx context.Context, keys ...string) *tunnelPair {
+	j := &tunnelPair{fakeNetwork: newFakeNetwork()}
 	var a, b process
 	j.near, a = local()
 	j.far, b = local()
 	j.ends.Go(func() { j.errs[0] = connect(ctx, a, []byte(keys[0]), j.dial) })
-	j.ends.Go(func() { j.errs[1] = Accept(ctx, b, []byte(keys[len(keys)-1]), []net.Listener{j.cable}) })
+	j.ends.Go(func() { j.errs[1] = Accept(ctx, b, []byte(keys[len(keys)-1]), []net.Listener{j.fakeNetwork}) })
 	return j
 }
 
-func noise(seed uint64, n int) []byte {
+func randomBytes(seed uint64, n int) []byte {
 	b := make([]byte, n)
 	r := rand.NewChaCha8([32]byte{byte(seed)})
 	_, _ = r.Read(b)
@@ -218,8 +220,8 @@ func breakAtRandom(t *testing.T, first, end uint64) {
 	for seed := first; seed < end; seed++ {
 		synctest.Test(t, func(t *testing.T) {
 			r := rand.New(rand.NewPCG(seed, 0))
-			j := join(t.Context(), "key")
-			there, back := noise(seed, 4<<20), noise(seed+1, 1<<20)
+			j := newTunnelPair(t.Context(), "key")
+			there, back := randomBytes(seed, 4<<20), randomBytes(seed+1, 1<<20)
 			var work sync.WaitGroup
 			work.Go(func() { write(j.near, there, rand.New(rand.NewPCG(seed, 1))) })
 			work.Go(func() { write(j.far, back, rand.New(rand.NewPCG(seed, 2))) })
@@ -230,7 +232,7 @@ func breakAtRandom(t *testing.T, first, end uint64) {
 					case <-done:
 						return
 					case <-time.After(time.Duration(r.IntN(2000)) * time.Millisecond):
-						j.cut(r.IntN(2) == 0)
+						j.partition(r.IntN(2) == 0)
 						time.Sleep(time.Duration(r.IntN(3000)) * time.Millisecond)
 						j.repair()
 					}
@@ -257,7 +259,7 @@ func breakAtRandom(t *testing.T, first, end uint64) {
 
 func TestNetworkOutageOnlyPausesStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		j := join(t.Context(), "key")
+		j := newTunnelPair(t.Context(), "key")
 		echo := func() time.Duration {
 			start := time.Now()
 			if _, err := j.near.Write([]byte("?")); err != nil {
@@ -273,7 +275,7 @@ func TestNetworkOutageOnlyPausesStream(t *testing.T) {
 			t.Errorf("a byte took %v", d)
 		}
 		time.Sleep(5 * Timeout) // an idle stream is not a failure
-		j.cut(false)
+		j.partition(false)
 		time.AfterFunc(20*time.Second, j.repair)
 		if d := echo(); d < 20*time.Second || d > 20*time.Second+connectTimeout+retryDelay {
 			t.Errorf("after an outage of 20 s a byte took %v", d)
@@ -289,7 +291,7 @@ func TestNetworkOutageOnlyPausesStream(t *testing.T) {
 
 func TestLongOutageEndsStreamAtBothEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		j := join(t.Context(), "key")
+		j := newTunnelPair(t.Context(), "key")
 		if _, err := j.near.Write([]byte("?")); err != nil {
 			t.Fatal(err)
 		}
@@ -297,7 +299,7 @@ func TestLongOutageEndsStreamAtBothEnds(t *testing.T) {
 			t.Fatal(err)
 		}
 		start := time.Now()
-		j.cut(false)
+		j.partition(false)
 		for _, p := range []process{j.near, j.far} {
 			if n, err := p.Read(make([]byte, 1)); n != 0 || err == nil {
 				t.Errorf("read %d bytes, %v", n, err)
@@ -316,7 +318,7 @@ func TestLongOutageEndsStreamAtBothEnds(t *testing.T) {
 // A network can be bad enough to connect and carry nothing.
 func TestNetworkThatConnectsButDropsDataIsAbandoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		good := newCable()
+		good := newFakeNetwork()
 		near, a := local()
 		far, b := local()
 		var ends sync.WaitGroup
@@ -326,14 +328,14 @@ func TestNetworkThatConnectsButDropsDataIsAbandoned(t *testing.T) {
 				tried = append(tried, first)
 				c, err := good.dial(ctx, first)
 				if err == nil && first%2 == 0 {
-					w := c.(*wire)
+					w := c.(*fakeConn)
 					w.maxPacket = 2000 // enough for the handshake
 				}
 				return c, err
 			})
 		})
 		ends.Go(func() { _ = Accept(t.Context(), b, []byte("key"), []net.Listener{good}) })
-		sent := noise(1, 1<<20)
+		sent := randomBytes(1, 1<<20)
 		go func() {
 			_, _ = near.Write(sent)
 			_ = near.CloseWrite()
@@ -351,7 +353,7 @@ func TestNetworkThatConnectsButDropsDataIsAbandoned(t *testing.T) {
 
 func TestPeerWithoutKeyIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		j := join(t.Context(), "key", "another key")
+		j := newTunnelPair(t.Context(), "key", "another key")
 		go func() { _, _ = j.near.Write([]byte("secret")) }()
 		if b, _ := io.ReadAll(j.far); len(b) > 0 {
 			t.Errorf("%q came", b)

@@ -1,6 +1,6 @@
 // Package vnet builds a node's part of the guest networks: bridges, tunnels, gateways, NAT, port forwards, DHCP, DNS
-// and the bindings of NICs. It knows nothing of the store, and works in the network namespace of the calling thread.
-// All that it builds outlives the process.
+// and the bindings (anti-spoofing rules) of NICs. It reads no cluster state, and works in the network namespace of the
+// calling thread. All that it builds outlives the process.
 //
 // Invariant: no bridge is created before the rules that isolate it are in force. Start with [Host.Set];
 // docs/explanation/guest-networks.md describes the path of a packet.
@@ -32,7 +32,8 @@ type Spec struct {
 	Private []netip.Prefix
 	// Internal is an address of the node on which no port is forwarded.
 	Internal netip.Addr
-	// Floating is the cluster address, on which ports are forwarded too, or the zero value.
+	// Floating is the cluster address (the API's floating IP address), on which ports are forwarded too, or the zero
+	// value.
 	Floating netip.Addr
 }
 

@@ -1,8 +1,8 @@
 // Package wait sleeps, polls and retries until a context ends.
 //
 // Every interval is a delay after an attempt, not a ticker, so a slow attempt never shortens the pause that follows it.
-// No function interrupts an attempt. The package imports only the standard library, because the lab's small test guest
-// links it.
+// No function interrupts an attempt. The package imports only the standard library, because the small test guest of
+// Sauh's simulated clusters links it.
 package wait
 
 import (

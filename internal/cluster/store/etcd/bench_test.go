@@ -14,8 +14,8 @@ import (
 // These benchmarks measure what faults cost the writers. Their limits follow from the store's timeouts and etcd's
 // election timeout. The slowest write without a fault, measured in the same run, is added to each.
 
-// puts writes on the given nodes for d, and injects fault after one second.
-func puts(t testing.TB, nodes []*labNode, d time.Duration, fault func()) map[string][]put {
+// writeDuring writes on the given nodes for d, and injects fault after one second.
+func writeDuring(t testing.TB, nodes []*netnsNode, d time.Duration, fault func()) map[string][]put {
 	t.Helper()
 	var mu sync.Mutex
 	all := map[string][]put{}
@@ -36,8 +36,8 @@ func puts(t testing.TB, nodes []*labNode, d time.Duration, fault func()) map[str
 	return all
 }
 
-// worst summarizes the writes.
-func worst(all map[string][]put) (longest time.Duration, failed, count int) {
+// summarize returns the longest duration of a write, and the numbers of failed and of all writes.
+func summarize(all map[string][]put) (longest time.Duration, failed, count int) {
 	for _, list := range all {
 		for _, p := range list {
 			longest, count = max(longest, p.Took), count+1
@@ -50,23 +50,23 @@ func worst(all map[string][]put) (longest time.Duration, failed, count int) {
 }
 
 // report logs a summary of the writes whose start time satisfies part.
-func (r *lab) report(t testing.TB, what string, all map[string][]put, part func(start time.Time) bool) {
+func (r *netnsCluster) report(t testing.TB, what string, all map[string][]put, part func(start time.Time) bool) {
 	t.Helper()
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		list := slices.DeleteFunc(slices.Clone(all[name]), func(p put) bool { return !part(time.Unix(0, p.Start)) })
-		longest, failed, count := worst(map[string][]put{name: list})
+		longest, failed, count := summarize(map[string][]put{name: list})
 		t.Logf("%s: %s wrote %d times, %d failed, longest %v",
 			what, name, count, failed, longest.Round(time.Millisecond))
 	}
 }
 
 // baseline starts a cluster and returns its slowest write and its writes per second without a fault.
-func baseline(b *testing.B) (r *lab, slowest time.Duration, rate float64) {
+func baseline(b *testing.B) (r *netnsCluster, slowest time.Duration, rate float64) {
 	b.Helper()
-	r = makeLab(b)
+	r = buildNetnsCluster(b)
 	r.start(b)
 	const d = 2 * time.Second
-	slowest, _, count := worst(puts(b, r.nodes, d, func() {}))
+	slowest, _, count := summarize(writeDuring(b, r.nodes, d, func() {}))
 	return r, slowest, float64(count) / d.Seconds()
 }
 
@@ -80,8 +80,8 @@ func reportStall(b *testing.B, name, target string, stalls []time.Duration, base
 // A broken switch stalls writes for at most a second and causes no election. If its links stay up, only timeouts reveal
 // the fault, and a few writes may take longer or fail.
 func BenchmarkSwitchFailure(b *testing.B) {
-	b.Run("links down", func(b *testing.B) { breakSwitches(b, "links down", (*lab).linksDown, 0) })
-	b.Run("links up", func(b *testing.B) { breakSwitches(b, "links up", (*lab).blackhole, 6) })
+	b.Run("links down", func(b *testing.B) { breakSwitches(b, "links down", (*netnsCluster).linksDown, 0) })
+	b.Run("links up", func(b *testing.B) { breakSwitches(b, "links up", (*netnsCluster).blackhole, 6) })
 }
 
 // breakSwitches breaks one switch after the other while all members write.
@@ -91,9 +91,9 @@ func breakSwitches(b *testing.B, name string, fault switchFault, mayFail int) {
 	var stalls []time.Duration
 	for range figure.Runs(1) {
 		for k := 1; k <= 2; k++ {
-			leader, term := r.quorate(b)
+			leader, term := r.awaitLeader(b)
 			var back time.Time
-			all := puts(b, r.nodes, d, func() {
+			all := writeDuring(b, r.nodes, d, func() {
 				fault(r, b, k, true)
 				sleep(faultTime)
 				back = time.Now()
@@ -101,7 +101,7 @@ func breakSwitches(b *testing.B, name string, fault switchFault, mayFail int) {
 			})
 			r.report(b, fmt.Sprintf("switch %d down", k), all, func(start time.Time) bool { return start.Before(back) })
 			r.report(b, fmt.Sprintf("switch %d restored", k), all, back.Before)
-			longest, failed, count := worst(all)
+			longest, failed, count := summarize(all)
 			stalls = append(stalls, longest)
 			for _, p := range slices.Concat(slices.Collect(maps.Values(all))...) {
 				if p.Error == "" && p.Took > time.Second+base {
@@ -112,7 +112,7 @@ func breakSwitches(b *testing.B, name string, fault switchFault, mayFail int) {
 				b.Errorf("switch %d: %d of %d puts failed or took over %v; want at most %d of at least %d",
 					k, failed, count, time.Second+base, mayFail, least)
 			}
-			if now, termNow := r.quorate(b); now != leader || termNow != term {
+			if now, termNow := r.awaitLeader(b); now != leader || termNow != term {
 				b.Errorf("switch %d: leader %s of term %d became %s of term %d, want no election",
 					k, leader, term, now, termNow)
 			}
@@ -134,7 +134,7 @@ func BenchmarkLeaderFailure(b *testing.B) {
 		leader, followers := r.roles(b)
 		var killed time.Time
 		var stall time.Duration
-		all := puts(b, followers, 5500*time.Millisecond, func() {
+		all := writeDuring(b, followers, 5500*time.Millisecond, func() {
 			leader.kill()
 			killed = time.Now()
 		})
@@ -148,12 +148,12 @@ func BenchmarkLeaderFailure(b *testing.B) {
 			stall = max(stall, time.Unix(0, list[i].Start).Add(list[i].Took).Sub(killed))
 		}
 		stalls = append(stalls, stall)
-		if longest, _, _ := worst(all); max(stall, longest) > 4*time.Second+base {
+		if longest, _, _ := summarize(all); max(stall, longest) > 4*time.Second+base {
 			b.Errorf("first write after %v, longest call %v; want at most %v", stall, longest, 4*time.Second+base)
 		}
-		r.power(b, leader)
+		r.powerOn(b, leader)
 		leader.must(b, nodeCommand{Start: &leader.cfg})
-		r.allWrite(b)
+		r.awaitAllWritable(b)
 	}
 	reportStall(b, "leader killed", "≤ 4 s", stalls, base)
 }
@@ -164,8 +164,8 @@ func BenchmarkLeadershipTransfer(b *testing.B) {
 	var stalls []time.Duration
 	for range figure.Runs(1) {
 		leader, followers := r.roles(b)
-		all := puts(b, followers, 3*time.Second, func() { leader.must(b, nodeCommand{Transfer: true}) })
-		longest, failed, _ := worst(all)
+		all := writeDuring(b, followers, 3*time.Second, func() { leader.must(b, nodeCommand{Transfer: true}) })
+		longest, failed, _ := summarize(all)
 		stalls = append(stalls, longest)
 		if longest > time.Second+base || failed > 0 {
 			b.Errorf("longest put %v, %d failed; want at most %v and none", longest, failed, time.Second+base)

@@ -26,14 +26,14 @@ const hangTimeout = time.Minute
 
 // testCluster is members on loopback addresses of their own, with mutual TLS.
 type testCluster struct {
-	ca      certs.Pair
-	net     string // "127.a.b"
-	configs []Config
-	servers []*Server
-	lose    atomic.Int32
+	ca              certs.Pair
+	net             string // "127.a.b"
+	configs         []Config
+	servers         []*Server
+	responsesToLose atomic.Int32
 }
 
-// newCluster makes the configurations of n members and starts none. Each member has two addresses.
+// newCluster creates the configurations of n members and starts none. Each member has two addresses.
 func newCluster(t *testing.T, n int) *testCluster {
 	t.Helper()
 	ca, err := certs.NewCA("test", time.Now())
@@ -131,12 +131,12 @@ func (c *testCluster) close(t *testing.T) {
 	c.stop(t, leader...)
 }
 
-// losing wraps a server's commits so that responses can be lost.
-func (c *testCluster) losing(s *Server) {
+// enableResponseLoss wraps a server's commits so that responses can be lost.
+func (c *testCluster) enableResponseLoss(s *Server) {
 	s.commit = func(ctx context.Context, t Attempt) (Outcome, error) {
 		resp, err := s.Attempt(ctx, t)
-		if err == nil && c.lose.Load() > 0 {
-			c.lose.Add(-1)
+		if err == nil && c.responsesToLose.Load() > 0 {
+			c.responsesToLose.Add(-1)
 			<-ctx.Done()
 			return Outcome{}, ctx.Err()
 		}
@@ -162,7 +162,7 @@ func (c *testCluster) SetQuorum(t *testing.T, ok bool) {
 	c.stop(t, 1, 2)
 }
 
-func (c *testCluster) LoseNextAnswers(n int) { c.lose.Store(int32(n)) }
+func (c *testCluster) LoseNextAnswers(n int) { c.responsesToLose.Store(int32(n)) }
 
 func (c *testCluster) Compact(t *testing.T, revision int64) {
 	t.Helper()

@@ -77,7 +77,8 @@ func TunePeers() {
 	proberInterval = probeEvery
 }
 
-// retunePeers adapts what TunePeers set to the member that is about to start. An agent runs one member at a time.
+// retunePeers adapts the timeouts that TunePeers set to the member that is about to start. A process runs only one
+// member at a time.
 func retunePeers(idleTimeout time.Duration) {
 	if now := rafthttp.ConnReadTimeout; now != rafthttp.DefaultConnReadTimeout && now != idleTimeout {
 		rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout = idleTimeout, idleTimeout

@@ -11,7 +11,7 @@ func TestConformance(t *testing.T) {
 	storetest.Run(t, func(t *testing.T) storetest.Cluster {
 		c := newCluster(t, 3)
 		c.start(t, 0, 1, 2)
-		c.losing(c.servers[0])
+		c.enableResponseLoss(c.servers[0])
 		return c
 	})
 }

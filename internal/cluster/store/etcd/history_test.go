@@ -40,8 +40,8 @@ type opOutput struct {
 	Revision int64
 }
 
-// cell is the state of a key.
-type cell struct {
+// keyState is the state of a key.
+type keyState struct {
 	value    string
 	revision int64 // 0 for no key
 }
@@ -49,8 +49,8 @@ type cell struct {
 // history is what all clients saw.
 type history []porcupine.Operation
 
-// forever is the return time of an operation with an unknown outcome.
-const forever = math.MaxInt64
+// neverReturned is the return time of an operation with an unknown outcome.
+const neverReturned = math.MaxInt64
 
 // simplified resolves unknown outcomes, so that the history can be checked quickly. A write whose value was read did
 // happen, at the revision that was read. A write whose value was never read had no visible effect: overwriting it
@@ -73,17 +73,17 @@ func (h history) simplified() history {
 		case in.Read, in.Value != "" && !happened:
 			continue
 		case in.Value != "":
-			op.Output, op.Return = opOutput{Revision: revision}, forever
+			op.Output, op.Return = opOutput{Revision: revision}, neverReturned
 		default:
-			op.Return = forever
+			op.Return = neverReturned
 		}
 		s = append(s, op)
 	}
 	return s
 }
 
-// register is one key under compare-and-swap.
-func register() porcupine.Model {
+// registerModel models one key as a compare-and-swap register.
+func registerModel() porcupine.Model {
 	return porcupine.Model{
 		Partition: func(h []porcupine.Operation) [][]porcupine.Operation {
 			at := map[string]int{}
@@ -97,9 +97,9 @@ func register() porcupine.Model {
 			}
 			return parts
 		},
-		Init: func() any { return cell{} },
+		Init: func() any { return keyState{} },
 		Step: func(state, input, output any) (bool, any) {
-			ok, next := state.(cell).step(input.(opInput), output.(opOutput))
+			ok, next := state.(keyState).step(input.(opInput), output.(opOutput))
 			return ok, next
 		},
 		DescribeOperation: func(input, output any) string { return fmt.Sprintf("%s: %+v", input, output) },
@@ -107,28 +107,28 @@ func register() porcupine.Model {
 }
 
 // step reports whether the output is valid in this state, and returns the next state.
-func (c cell) step(in opInput, out opOutput) (bool, cell) {
+func (c keyState) step(in opInput, out opOutput) (bool, keyState) {
 	holds := in.Expect == c.revision
 	switch {
 	case in.Read:
 		return out.Value == c.value && out.Revision == c.revision, c
 	case out.Unknown: // a deletion
 		if holds {
-			c = cell{}
+			c = keyState{}
 		}
 		return true, c
 	case out.Conflict:
 		return !holds, c
 	case in.Value == "":
-		return holds, cell{}
+		return holds, keyState{}
 	default:
-		return holds && out.Revision > c.revision, cell{in.Value, out.Revision}
+		return holds && out.Revision > c.revision, keyState{in.Value, out.Revision}
 	}
 }
 
 // check checks the history of each key for linearizability.
 func (h history) check() porcupine.CheckResult {
-	return porcupine.CheckOperationsTimeout(register(), h.simplified(), 5*time.Minute)
+	return porcupine.CheckOperationsTimeout(registerModel(), h.simplified(), 5*time.Minute)
 }
 
 // op builds an operation for a handwritten history.

@@ -24,8 +24,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// serving makes a node serve clients from its store on a unix socket, which network faults do not affect.
-type serving struct {
+// serveConfig makes a node serve clients from its store on a unix socket, which network faults do not affect.
+type serveConfig struct {
 	Socket string
 	// LoseEach drops the response of one in this many commits, before it reaches the Writer.
 	LoseEach int
@@ -33,7 +33,7 @@ type serving struct {
 }
 
 // serveStore serves clients until ctx is done.
-func serveStore(ctx context.Context, wg *sync.WaitGroup, s *Server, v serving) error {
+func serveStore(ctx context.Context, wg *sync.WaitGroup, s *Server, v serveConfig) error {
 	rng := rand.New(rand.NewPCG(v.Seed, 0))
 	var mu sync.Mutex
 	s.commit = func(ctx context.Context, t Attempt) (Outcome, error) {
@@ -209,20 +209,20 @@ func (c *client) work(ctx context.Context, keys []string) {
 }
 
 // serve makes a node serve the clients.
-func (r *lab) serve(t *testing.T, n *labNode, sockets string, seed uint64) {
+func (r *netnsCluster) serve(t *testing.T, n *netnsNode, sockets string, seed uint64) {
 	t.Helper()
-	n.must(t, nodeCommand{Serve: &serving{Socket: filepath.Join(sockets, n.cfg.Name), LoseEach: 40, Seed: seed}})
+	n.must(t, nodeCommand{Serve: &serveConfig{Socket: filepath.Join(sockets, n.cfg.Name), LoseEach: 40, Seed: seed}})
 }
 
 // unplug disconnects a node from both networks, or reconnects it.
-func (r *lab) unplug(t *testing.T, n *labNode, out bool) {
+func (r *netnsCluster) unplug(t *testing.T, n *netnsNode, out bool) {
 	t.Helper()
 	for k := range n.cfg.Addresses {
-		link, err := r.wire.LinkByName(fmt.Sprintf("s%d%s", k+1, n.cfg.Name))
+		link, err := r.switches.LinkByName(fmt.Sprintf("s%d%s", k+1, n.cfg.Name))
 		if err == nil && out {
-			err = r.wire.LinkSetDown(link)
+			err = r.switches.LinkSetDown(link)
 		} else if err == nil {
-			err = r.wire.LinkSetUp(link)
+			err = r.switches.LinkSetUp(link)
 		}
 		if err != nil {
 			t.Fatalf("unplug %s: %v", n.cfg.Name, err)
@@ -231,17 +231,17 @@ func (r *lab) unplug(t *testing.T, n *labNode, out bool) {
 }
 
 // injectFault injects one fault and heals it. Half of all faults hit the leader.
-func (r *lab) injectFault(t *testing.T, rng *rand.Rand, sockets string) string {
+func (r *netnsCluster) injectFault(t *testing.T, rng *rand.Rand, sockets string) string {
 	t.Helper()
 	i := rng.IntN(len(r.nodes))
 	if answer, err := r.nodes[i].do(nodeCommand{}); err == nil && rng.IntN(2) == 0 {
-		if lead := slices.IndexFunc(r.nodes, func(n *labNode) bool { return n.cfg.Name == answer.Leader }); lead >= 0 {
+		if lead := slices.IndexFunc(r.nodes, func(n *netnsNode) bool { return n.cfg.Name == answer.Leader }); lead >= 0 {
 			i = lead
 		}
 	}
 	n, other := r.nodes[i], r.nodes[(i+1)%len(r.nodes)]
 	duration := time.Duration(100+rng.IntN(1700)) * time.Millisecond
-	signal := func(n *labNode, s syscall.Signal) {
+	signal := func(n *netnsNode, s syscall.Signal) {
 		if err := n.cmd.Process.Signal(s); err != nil {
 			t.Fatalf("%v to %s: %v", s, n.cfg.Name, err)
 		}
@@ -251,7 +251,7 @@ func (r *lab) injectFault(t *testing.T, rng *rand.Rand, sockets string) string {
 	case 0:
 		n.kill()
 		sleep(duration / 2)
-		r.power(t, n)
+		r.powerOn(t, n)
 		n.must(t, nodeCommand{Start: &n.cfg})
 		r.serve(t, n, sockets, rng.Uint64())
 	case 1:
@@ -282,7 +282,7 @@ func (r *lab) injectFault(t *testing.T, rng *rand.Rand, sockets string) string {
 const historySeed = "SAUH_ETCD_TEST_SEED"
 
 func TestHistoryIsLinearizableUnderFaults(t *testing.T) {
-	r := newLab(t)
+	r := newNetnsCluster(t)
 	seed, err := strconv.ParseUint(os.Getenv(historySeed), 10, 64)
 	if err != nil {
 		seed = testutil.Seed(t)
@@ -334,7 +334,7 @@ func TestHistoryIsLinearizableUnderFaults(t *testing.T) {
 		}
 		h = append(h, c.seen...)
 	}
-	writes, unknown := h.sizes()
+	writes, unknown := h.counts()
 	t.Logf("%d operations, %d writes committed, %d of unknown outcome; faults: %v", len(h), writes, unknown, faults)
 	if !sum.enough() {
 		t.Errorf("too few operations for a meaningful check")
@@ -342,13 +342,13 @@ func TestHistoryIsLinearizableUnderFaults(t *testing.T) {
 	if got := h.check(); got != porcupine.Ok {
 		t.Errorf("the history is %s", got)
 	}
-	if got := h.stale(t).check(); got != porcupine.Illegal {
+	if got := h.withStaleRead(t).check(); got != porcupine.Illegal {
 		t.Errorf("with a planted stale read, the history is %s", got)
 	}
 }
 
-// sizes counts the committed writes and the unknown outcomes.
-func (h history) sizes() (writes, unknown int) {
+// counts returns the numbers of committed writes and of unknown outcomes.
+func (h history) counts() (writes, unknown int) {
 	for _, op := range h {
 		in, out := op.Input.(opInput), op.Output.(opOutput)
 		switch {
@@ -361,8 +361,8 @@ func (h history) sizes() (writes, unknown int) {
 	return writes, unknown
 }
 
-// stale returns the history with its last read changed to the first value of that key.
-func (h history) stale(t *testing.T) history {
+// withStaleRead returns the history with its last read changed to the first value of that key.
+func (h history) withStaleRead(t *testing.T) history {
 	t.Helper()
 	s := slices.Clone(h)
 	slices.SortFunc(s, func(a, b porcupine.Operation) int { return int(a.Call - b.Call) })

@@ -73,8 +73,8 @@ func listenForPeers(ec *embed.Config, verify func(*x509.Certificate, bool) error
 	return p, nil
 }
 
-// portReleaseTimeout is how long listen waits for a port that is in use. An agent that was killed holds it until
-// its exit is complete, and so does a program that it was starting.
+// portReleaseTimeout is how long listen waits for a port that is in use. A killed predecessor of this process holds the
+// port until it has fully exited, and so does a child that it was starting.
 const portReleaseTimeout = 3 * time.Second
 
 func (p *peerPort) listen(u url.URL) (net.Listener, error) {

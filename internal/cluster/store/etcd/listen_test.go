@@ -9,11 +9,11 @@ import (
 )
 
 func TestMembersStartWithoutOneAddressAndUseItWhenItAppears(t *testing.T) {
-	r := newLab(t)
+	r := newNetnsCluster(t)
 	second := func(change func(*netlink.Handle, netlink.Link, *netlink.Addr) error) {
 		t.Helper()
 		for _, n := range r.nodes {
-			_, h := enter(t, n.process)
+			_, h := openNetns(t, n.process)
 			link, err := h.LinkByName("e2")
 			if err != nil {
 				t.Fatal(err)
@@ -38,8 +38,8 @@ func TestMembersStartWithoutOneAddressAndUseItWhenItAppears(t *testing.T) {
 	// A restarted member has no connection yet, and reaches the others only through their late listeners.
 	n := r.nodes[0]
 	n.kill()
-	r.power(t, n)
+	r.powerOn(t, n)
 	r.linksDown(t, 1, true)
 	n.must(t, nodeCommand{Start: &n.cfg})
-	r.allWrite(t)
+	r.awaitAllWritable(t)
 }

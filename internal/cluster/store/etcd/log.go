@@ -38,7 +38,7 @@ func isNoise(message string) bool {
 	switch message {
 	case "Running http and grpc server on single port. This is not recommended for production.",
 		"simple token is not cryptographically signed",
-		"prober detected unhealthy status", // of every peer until its first probe; see probeEvery
+		"prober detected unhealthy status", // logged for every peer until etcd's first health probe; see probeEvery
 		"setting up serving from embedded etcd failed.":
 		return true
 	}

@@ -22,7 +22,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// join adds a member to a running cluster as the agent does.
+// join adds a member to a running cluster in the same steps as a joining node.
 func (c *testCluster) join(t *testing.T) *Server {
 	t.Helper()
 	cfg := c.config(t, len(c.configs))

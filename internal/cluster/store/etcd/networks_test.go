@@ -20,29 +20,29 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// lab is three members with two links each, on two switches.
-type lab struct {
-	wire    *netlink.Handle // into the namespace of the switches
-	wireFD  netns.NsHandle
-	ca      certs.Pair
-	initial map[string][]string
-	nodes   []*labNode
+// netnsCluster is three members in network namespaces, each with one link to each of two switches.
+type netnsCluster struct {
+	switches   *netlink.Handle // a handle into the network namespace of the switches
+	switchesNS netns.NsHandle
+	ca         certs.Pair
+	initial    map[string][]string
+	nodes      []*netnsNode
 }
 
-type labNode struct {
+type netnsNode struct {
 	*process
 	cfg Config
 }
 
-// newLab returns a cluster whose members are not started yet.
-func newLab(t *testing.T) *lab {
+// newNetnsCluster returns a cluster whose members are not started yet, for a parallel test.
+func newNetnsCluster(t *testing.T) *netnsCluster {
 	t.Helper()
 	testutil.Slow(t, "runs three etcd processes through network faults in real time")
-	t.Parallel() // two at a time on two cores: a lab mostly waits
-	return makeLab(t)
+	t.Parallel() // two at a time on two cores: these tests mostly wait
+	return buildNetnsCluster(t)
 }
 
-func makeLab(t testing.TB) *lab {
+func buildNetnsCluster(t testing.TB) *netnsCluster {
 	t.Helper()
 	if !testutil.Privileged() {
 		t.Skip("needs root to create network namespaces")
@@ -51,7 +51,7 @@ func makeLab(t testing.TB) *lab {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &lab{ca: ca, initial: map[string][]string{}}
+	r := &netnsCluster{ca: ca, initial: map[string][]string{}}
 	sw := startProcess(t, roleSwitch, "switch")
 	if _, err := fmt.Fprintln(sw.in, "br1 br2"); err != nil {
 		t.Fatal(err)
@@ -59,20 +59,20 @@ func makeLab(t testing.TB) *lab {
 	if err := sw.out.Decode(&struct{}{}); err != nil {
 		t.Fatalf("create the switches: %v", err)
 	}
-	r.wireFD, r.wire = enter(t, sw)
+	r.switchesNS, r.switches = openNetns(t, sw)
 	for i := range 3 {
 		cfg := r.config(t, i)
 		r.initial[cfg.Name] = PeerURLs(cfg.Addresses, 0)
-		r.nodes = append(r.nodes, &labNode{cfg: cfg})
+		r.nodes = append(r.nodes, &netnsNode{cfg: cfg})
 	}
 	for _, n := range r.nodes {
 		n.cfg.Initial = r.initial
-		r.power(t, n)
+		r.powerOn(t, n)
 	}
 	return r
 }
 
-func (r *lab) config(t testing.TB, i int) Config {
+func (r *netnsCluster) config(t testing.TB, i int) Config {
 	t.Helper()
 	name, dir := fmt.Sprintf("n%d", i+1), t.TempDir()
 	addresses := []string{fmt.Sprintf("10.10.1.%d", i+1), fmt.Sprintf("10.10.2.%d", i+1)}
@@ -82,8 +82,8 @@ func (r *lab) config(t testing.TB, i int) Config {
 	}
 }
 
-// enter returns a handle into a process' network namespace.
-func enter(t testing.TB, p *process) (netns.NsHandle, *netlink.Handle) {
+// openNetns returns a handle into a process's network namespace.
+func openNetns(t testing.TB, p *process) (netns.NsHandle, *netlink.Handle) {
 	t.Helper()
 	fd, err := netns.GetFromPid(p.cmd.Process.Pid)
 	if err != nil {
@@ -98,30 +98,30 @@ func enter(t testing.TB, p *process) (netns.NsHandle, *netlink.Handle) {
 	return fd, h
 }
 
-// power creates the node's process, links and multipath endpoints. It does not start the member.
-func (r *lab) power(t testing.TB, n *labNode) {
+// powerOn creates the node's process, links and multipath endpoints. It does not start the member.
+func (r *netnsCluster) powerOn(t testing.TB, n *netnsNode) {
 	t.Helper()
 	n.process = startProcess(t, roleNode, n.cfg.Name)
-	fd, h := enter(t, n.process)
+	fd, h := openNetns(t, n.process)
 	check := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatalf("wire %s: %v", n.cfg.Name, err)
 		}
 	}
-	up(t, h, "lo")
+	setLinkUp(t, h, "lo")
 	for k, address := range n.cfg.Addresses {
 		port, eth := fmt.Sprintf("s%d%s", k+1, n.cfg.Name), fmt.Sprintf("e%d", k+1)
-		if old, err := r.wire.LinkByName(port); err == nil { // the kernel has not removed the dead node's link yet
-			_ = r.wire.LinkDel(old)
+		if old, err := r.switches.LinkByName(port); err == nil { // the kernel has not removed the dead node's link yet
+			_ = r.switches.LinkDel(old)
 		}
-		bridge, err := r.wire.LinkByName(fmt.Sprintf("br%d", k+1))
+		bridge, err := r.switches.LinkByName(fmt.Sprintf("br%d", k+1))
 		check(err)
 		attrs := netlink.NewLinkAttrs()
 		attrs.Name, attrs.MasterIndex = port, bridge.Attrs().Index
-		check(r.wire.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: eth, PeerNamespace: netlink.NsFd(fd)}))
-		up(t, r.wire, port)
-		up(t, h, eth)
+		check(r.switches.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: eth, PeerNamespace: netlink.NsFd(fd)}))
+		setLinkUp(t, r.switches, port)
+		setLinkUp(t, h, eth)
 		link, err := h.LinkByName(eth)
 		check(err)
 		addr, err := netlink.ParseAddr(address + "/24")
@@ -135,7 +135,7 @@ func (r *lab) power(t testing.TB, n *labNode) {
 	n.must(t, nodeCommand{Multipath: addrs})
 }
 
-func up(t testing.TB, h *netlink.Handle, name string) {
+func setLinkUp(t testing.TB, h *netlink.Handle, name string) {
 	t.Helper()
 	link, err := h.LinkByName(name)
 	if err == nil {
@@ -147,18 +147,18 @@ func up(t testing.TB, h *netlink.Handle, name string) {
 }
 
 // blackhole detaches every port from switch k, or reattaches it. No packet passes, but no NIC loses its carrier.
-func (r *lab) blackhole(t testing.TB, k int, silent bool) {
+func (r *netnsCluster) blackhole(t testing.TB, k int, silent bool) {
 	t.Helper()
-	bridge, err := r.wire.LinkByName(fmt.Sprintf("br%d", k))
+	bridge, err := r.switches.LinkByName(fmt.Sprintf("br%d", k))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, n := range r.nodes {
-		port, err := r.wire.LinkByName(fmt.Sprintf("s%d%s", k, n.cfg.Name))
+		port, err := r.switches.LinkByName(fmt.Sprintf("s%d%s", k, n.cfg.Name))
 		if err == nil && silent {
-			err = r.wire.LinkSetNoMaster(port)
+			err = r.switches.LinkSetNoMaster(port)
 		} else if err == nil {
-			err = r.wire.LinkSetMaster(port, bridge)
+			err = r.switches.LinkSetMaster(port, bridge)
 		}
 		if err != nil {
 			t.Fatalf("switch %d: %v", k, err)
@@ -167,18 +167,18 @@ func (r *lab) blackhole(t testing.TB, k int, silent bool) {
 }
 
 // linksDown takes every port of switch k (1 or 2) down, or up again.
-func (r *lab) linksDown(t testing.TB, k int, down bool) {
+func (r *netnsCluster) linksDown(t testing.TB, k int, down bool) {
 	t.Helper()
 	for _, n := range r.nodes {
 		name := fmt.Sprintf("s%d%s", k, n.cfg.Name)
-		link, err := r.wire.LinkByName(name)
+		link, err := r.switches.LinkByName(name)
 		if err != nil {
 			continue // the node is off
 		}
 		if down {
-			err = r.wire.LinkSetDown(link)
+			err = r.switches.LinkSetDown(link)
 		} else {
-			err = r.wire.LinkSetUp(link)
+			err = r.switches.LinkSetUp(link)
 		}
 		if err != nil {
 			t.Fatalf("switch %d: %s: %v", k, name, err)
@@ -187,7 +187,7 @@ func (r *lab) linksDown(t testing.TB, k int, down bool) {
 }
 
 // start starts all members at once and waits until each has written, so that all know the term.
-func (r *lab) start(t testing.TB) {
+func (r *netnsCluster) start(t testing.TB) {
 	t.Helper()
 	var wg sync.WaitGroup
 	for _, n := range r.nodes {
@@ -198,19 +198,19 @@ func (r *lab) start(t testing.TB) {
 		})
 	}
 	wg.Wait()
-	r.allWrite(t)
+	r.awaitAllWritable(t)
 }
 
-// allWrite waits until every member has committed a write.
-func (r *lab) allWrite(t testing.TB) {
+// awaitAllWritable waits until every member has committed a write.
+func (r *netnsCluster) awaitAllWritable(t testing.TB) {
 	t.Helper()
 	for _, n := range r.nodes {
-		n.writes(t)
+		n.awaitWritable(t)
 	}
 }
 
-// writes waits until the member commits a write.
-func (n *labNode) writes(t testing.TB) {
+// awaitWritable waits until the member commits a write.
+func (n *netnsNode) awaitWritable(t testing.TB) {
 	t.Helper()
 	testutil.Eventually(t, "a write by "+n.cfg.Name, func() bool {
 		all := n.must(t, nodeCommand{Puts: 10 * time.Millisecond}).Puts
@@ -218,8 +218,8 @@ func (n *labNode) writes(t testing.TB) {
 	})
 }
 
-// quorate waits until all running members know the same leader, and returns it with its term.
-func (r *lab) quorate(t testing.TB) (string, uint64) {
+// awaitLeader waits until all running members know the same leader, and returns it with its term.
+func (r *netnsCluster) awaitLeader(t testing.TB) (string, uint64) {
 	t.Helper()
 	var leader string
 	var term uint64
@@ -242,24 +242,24 @@ func (r *lab) quorate(t testing.TB) (string, uint64) {
 func sleep(d time.Duration) { <-time.After(d) }
 
 // switchFault breaks switch k, or repairs it.
-type switchFault func(r *lab, t testing.TB, k int, broken bool)
+type switchFault func(r *netnsCluster, t testing.TB, k int, broken bool)
 
 // faultTime is how long a switch stays broken: longer than PeerTimeout plus an election.
 const faultTime = 3 * time.Second
 
 // BenchmarkSwitchFailure checks how long writes stall, and that no election takes place.
 func TestEveryMemberKeepsWritingWhileEitherSwitchIsBroken(t *testing.T) {
-	for name, fault := range map[string]switchFault{"links down": (*lab).linksDown, "links up": (*lab).blackhole} {
+	for name, fault := range map[string]switchFault{"links down": (*netnsCluster).linksDown, "links up": (*netnsCluster).blackhole} {
 		t.Run(name, func(t *testing.T) {
-			r := newLab(t)
+			r := newNetnsCluster(t)
 			r.start(t)
 			for k := 1; k <= 2; k++ {
 				fault(r, t, k, true)
-				r.allWrite(t)
+				r.awaitAllWritable(t)
 				sleep(faultTime) // connections that depend on the broken switch have timed out
-				r.allWrite(t)
+				r.awaitAllWritable(t)
 				fault(r, t, k, false)
-				r.quorate(t)
+				r.awaitLeader(t)
 			}
 			for _, n := range r.nodes {
 				counters := n.must(t, nodeCommand{Counters: true}).Netstat
@@ -272,7 +272,7 @@ func TestEveryMemberKeepsWritingWhileEitherSwitchIsBroken(t *testing.T) {
 }
 
 // awaitTwoPaths waits until the four streams that each member dials use both networks.
-func (r *lab) awaitTwoPaths(t *testing.T) {
+func (r *netnsCluster) awaitTwoPaths(t *testing.T) {
 	t.Helper()
 	for _, n := range r.nodes {
 		testutil.Eventually(t, "two paths for each stream of "+n.cfg.Name, func() bool {
@@ -291,65 +291,65 @@ func (r *lab) awaitTwoPaths(t *testing.T) {
 }
 
 func TestStreamsRegainTheirSecondPathAfterOneNodesLinkReturns(t *testing.T) {
-	r := newLab(t)
+	r := newNetnsCluster(t)
 	r.start(t)
 	for k := 1; k <= 2; k++ {
 		r.awaitTwoPaths(t)
-		port := testutil.Value(r.wire.LinkByName(fmt.Sprintf("s%dn1", k)))(t)
-		testutil.Must(t, r.wire.LinkSetDown(port))
+		port := testutil.Value(r.switches.LinkByName(fmt.Sprintf("s%dn1", k)))(t)
+		testutil.Must(t, r.switches.LinkSetDown(port))
 		sleep(faultTime)
-		r.allWrite(t)
-		testutil.Must(t, r.wire.LinkSetUp(port))
+		r.awaitAllWritable(t)
+		testutil.Must(t, r.switches.LinkSetUp(port))
 	}
 	r.awaitTwoPaths(t)
-	r.allWrite(t)
+	r.awaitAllWritable(t)
 }
 
 func TestMemberRejoinsAfterRestartWithOneNetworkDown(t *testing.T) {
-	r := newLab(t)
+	r := newNetnsCluster(t)
 	r.start(t)
 	for k := 1; k <= 2; k++ {
-		leader, _ := r.quorate(t)
-		i := slices.IndexFunc(r.nodes, func(n *labNode) bool { return n.cfg.Name != leader })
+		leader, _ := r.awaitLeader(t)
+		i := slices.IndexFunc(r.nodes, func(n *netnsNode) bool { return n.cfg.Name != leader })
 		n := r.nodes[i]
 		n.kill()
 		r.linksDown(t, k, true)
-		r.power(t, n)
+		r.powerOn(t, n)
 		r.linksDown(t, k, true) // the new port too
 		start := time.Now()
 		n.must(t, nodeCommand{Start: &n.cfg})
 		t.Logf("network %d down: %s started in %v", k, n.cfg.Name, time.Since(start).Round(time.Millisecond))
-		n.writes(t)
+		n.awaitWritable(t)
 		t.Logf("network %d down: %s wrote %v after its start", k, n.cfg.Name, time.Since(start).Round(time.Millisecond))
 		r.linksDown(t, k, false)
-		r.quorate(t)
+		r.awaitLeader(t)
 	}
 }
 
 // roles returns the current leader and the other members.
-func (r *lab) roles(t testing.TB) (leader *labNode, followers []*labNode) {
+func (r *netnsCluster) roles(t testing.TB) (leader *netnsNode, followers []*netnsNode) {
 	t.Helper()
-	name, _ := r.quorate(t)
-	i := slices.IndexFunc(r.nodes, func(n *labNode) bool { return n.cfg.Name == name })
+	name, _ := r.awaitLeader(t)
+	i := slices.IndexFunc(r.nodes, func(n *netnsNode) bool { return n.cfg.Name == name })
 	return r.nodes[i], slices.Delete(slices.Clone(r.nodes), i, i+1)
 }
 
 func TestWritesResumeAfterTheLeaderDied(t *testing.T) {
-	r := newLab(t)
+	r := newNetnsCluster(t)
 	r.start(t)
 	leader, followers := r.roles(t)
 	leader.kill()
 	for _, n := range followers {
-		n.writes(t)
+		n.awaitWritable(t)
 	}
 }
 
 func TestTheLeadershipCanBeTransferred(t *testing.T) {
-	r := newLab(t)
+	r := newNetnsCluster(t)
 	r.start(t)
 	leader, _ := r.roles(t)
 	if now := leader.must(t, nodeCommand{Transfer: true}).Leader; now == leader.cfg.Name {
 		t.Errorf("the leader is still %s", now)
 	}
-	r.allWrite(t)
+	r.awaitAllWritable(t)
 }

@@ -32,7 +32,7 @@ const (
 	roleNode   = "node"   // runs a member and executes commands
 )
 
-// etcdInterval is etcd's default probe interval.
+// etcdInterval is etcd's default interval between health probes of a peer.
 var etcdInterval time.Duration
 
 func TestMain(m *testing.M) {
@@ -79,11 +79,11 @@ type nodeCommand struct {
 	Multipath []netip.Addr  // keep these endpoints
 	Counters  bool          // return the kernel's counters
 	Transfer  bool          // hand the leadership over
-	Serve     *serving      // serve clients
+	Serve     *serveConfig  // serve clients
 }
 
-// nodeAnswer is a node's response line.
-type nodeAnswer struct {
+// nodeResponse is a node's response line.
+type nodeResponse struct {
 	Error   string
 	Leader  string
 	Term    uint64
@@ -126,7 +126,7 @@ func runNode() error {
 		}
 		start := time.Now()
 		var err error
-		var answer nodeAnswer
+		var answer nodeResponse
 		switch {
 		case cmd.Start != nil:
 			s, err = startNode(*cmd.Start)
@@ -276,10 +276,10 @@ func (p *process) kill() {
 }
 
 // do sends one command and waits for the response.
-func (p *process) do(cmd nodeCommand) (nodeAnswer, error) {
+func (p *process) do(cmd nodeCommand) (nodeResponse, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var answer nodeAnswer
+	var answer nodeResponse
 	line, err := json.Marshal(cmd)
 	if err != nil {
 		return answer, err
@@ -296,7 +296,7 @@ func (p *process) do(cmd nodeCommand) (nodeAnswer, error) {
 	return answer, nil
 }
 
-func (p *process) must(t testing.TB, cmd nodeCommand) nodeAnswer {
+func (p *process) must(t testing.TB, cmd nodeCommand) nodeResponse {
 	t.Helper()
 	answer, err := p.do(cmd)
 	if err != nil {

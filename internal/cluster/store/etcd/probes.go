@@ -5,8 +5,8 @@ import (
 	_ "unsafe" // for go:linkname
 )
 
-// probeEvery is how often a member sends its two probes to each peer. Each probe costs a TLS handshake, and the result
-// only goes to etcd's log: heartbeats detect failures.
+// probeEvery is how often etcd sends its two health probes to each peer. Each probe costs a TLS handshake, and the
+// result only goes to etcd's log: Raft heartbeats detect failures.
 const probeEvery = time.Minute
 
 // proberInterval is a variable of etcd for which there is no setting. Its default of 4 s keeps the connection open only

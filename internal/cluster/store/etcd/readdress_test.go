@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// move gives a stopped member two new addresses, and returns its new URLs.
-func (c *testCluster) move(t *testing.T, i int) []string {
+// changeAddresses gives a stopped member two new addresses, and returns its new URLs.
+func (c *testCluster) changeAddresses(t *testing.T, i int) []string {
 	t.Helper()
 	cfg := &c.configs[i]
 	cfg.Addresses = []string{fmt.Sprintf("%s.%d", c.net, 50+i), fmt.Sprintf("%s.%d", c.net, 150+i)}
@@ -27,7 +27,7 @@ func TestOneRedirectReconnectsMembersAfterAllAddressesChange(t *testing.T) {
 	}
 	testutil.Eventually(t, "both have published their names", func() bool { return names(t, c.servers[0]) == "n1, n2" })
 	c.close(t)
-	urls := [][]string{c.move(t, 0), c.move(t, 1)}
+	urls := [][]string{c.changeAddresses(t, 0), c.changeAddresses(t, 1)}
 	c.start(t, 0, 1)
 	noError(t, c.servers[0].Redirect("n2", urls[1]))
 	for i, s := range c.servers {

@@ -20,9 +20,9 @@ import (
 )
 
 // Seed creates cfg.DataDir, which must not exist, for the only member of a new cluster that holds the keys and values
-// of kvs. They get new revisions, in their order, that are greater than the revision after. It opens no port, so the
-// node's present member may still run, and it ignores cfg.Initial, cfg.Existing and cfg.TLS. After an error the caller
-// removes the directory.
+// of kvs. The keys get new revisions in the order of kvs, all greater than the parameter after. It opens no port, so
+// the node's present member may still run, and it ignores cfg.Initial, cfg.Existing and cfg.TLS. After an error the
+// caller removes the directory.
 func Seed(ctx context.Context, cfg Config, kvs []store.KV, after int64) error {
 	if err := seed(ctx, cfg, kvs, after); err != nil {
 		return fmt.Errorf("create a store in %s: %w", cfg.DataDir, err)

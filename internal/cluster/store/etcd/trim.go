@@ -11,7 +11,7 @@ import (
 )
 
 // etcd limits its history by the number of revisions. Repeated changes to a large value could fill the store with them
-// in minutes, and a full store accepts no lease renewals. So the leader also limits the history by size.
+// in minutes, and nodes cannot renew their HA leases in a full store. So the leader also limits the history by size.
 const (
 	historyShare   = 8               // history may take an eighth of the quota
 	trimInterval   = 2 * time.Second // much shorter than the time needed to fill the rest of the quota
@@ -37,7 +37,7 @@ func (s *Server) trimHistory(log *slog.Logger) {
 		}
 		if u := s.Usage(); u.Alarm || !u.hasFreeSpace() {
 			ctx, cancel := context.WithTimeout(s.ctx, trimInterval)
-			_, _ = s.quotaAlarms(ctx) // without quorum, the last result stands
+			_, _ = s.quotaAlarms(ctx) // without quorum, the previous alarm state is kept
 			cancel()
 		}
 		usage := s.Usage()

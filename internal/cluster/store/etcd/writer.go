@@ -232,8 +232,8 @@ type proposal struct {
 	sent int // the number of the newest attempt
 	// answered counts the attempts whose outcome is known.
 	answered int
-	// voiding is set if a condition has failed, but an earlier attempt could still arrive when the condition holds
-	// again. Further attempts then write only the slot, which invalidates the earlier attempt.
+	// voiding is set if a condition has failed, but an earlier attempt could still arrive and commit once the condition
+	// holds again. Further attempts then write only the slot, which invalidates (voids) the earlier attempt.
 	voiding bool
 }
 

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Files of a client in the data directory.
+// The files that a node has in its data directory while it is a client of the voters, not an etcd member.
 const (
 	// clientMarker is a file whose presence means that the directory holds no voting member. If the node became a
 	// client because its store was damaged, the file describes the damage.

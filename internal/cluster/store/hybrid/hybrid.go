@@ -1,8 +1,9 @@
-// Package hybrid is a node's store: an embedded member while the node has a vote, and a client of the voters otherwise.
-// The role changes while the store is in use, and transactions and watches continue across the change.
+// Package hybrid is a node's access to the store (the cluster's etcd): an embedded member while the node has a vote,
+// and a client of the voters otherwise. The role changes while the store is in use, and transactions and watches
+// continue across the change.
 //
-// Invariant: a member ID is never started again without its data. The member data in a directory that has the client
-// marker file has never voted, and only such a directory is emptied. Start reading with [Open].
+// Invariant: a member ID is never started again without its data. Only a directory with the client marker file is ever
+// emptied, and any member data in it belongs to a learner that has never voted. Start reading with [Open].
 package hybrid
 
 import (

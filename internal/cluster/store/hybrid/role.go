@@ -138,7 +138,8 @@ func (s *Store) saveCache(b *backend) error {
 	return dump.Save(filepath.Join(dir, cacheFile), dump.Dump{Header: header, KVs: kvs})
 }
 
-// supervise turns a member that lost its vote into a client, and ends the store of a node that was removed.
+// supervise turns a member that lost its vote into a client, and stops the store if the node was removed from the
+// cluster.
 func (s *Store) supervise() {
 	tick := time.NewTicker(s.withSlowdown(verifyEvery))
 	defer tick.Stop()

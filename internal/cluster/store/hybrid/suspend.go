@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// A member whose disk is full keeps its data and its place among the voters. Until there is space, the node is a client
-// of the others, so that it renews its lease and its guests keep running.
+// An etcd member whose disk is full is suspended: it keeps its data and its place among the voters. Until there is
+// space, the node is a client of the others, so that it renews its HA lease and its guests keep running.
 
 // spacePollInterval is how often a suspended member checks for free space.
 const spacePollInterval = time.Second

@@ -31,8 +31,9 @@ type Config struct {
 	Log      *slog.Logger
 }
 
-// Client reads from a replica that it keeps up to date, and passes writes to a voter. It is an etcd.Transport, through
-// which an etcd.Writer commits transactions. It is safe for concurrent use.
+// Client is the store (the cluster's etcd) on a node without a vote. It reads from an in-memory replica that it keeps
+// up to date, and passes writes to a voter. It is an etcd.Transport, through which an etcd.Writer commits transactions.
+// It is safe for concurrent use.
 type Client struct {
 	cfg     Config
 	replica *replica

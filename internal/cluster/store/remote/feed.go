@@ -17,7 +17,8 @@ import (
 // without a snapshot.
 const feedBackfill = 2048
 
-// feed watches a voter's store on behalf of all its clients. It starts with the first client's request.
+// feed watches a voting etcd member's store on behalf of all its clients, the nodes without a vote. It starts with the
+// first client's request.
 type feed struct {
 	st store.Store
 

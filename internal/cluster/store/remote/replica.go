@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-// replica is a client's copy of the store.
+// replica is the in-memory copy of the store (the cluster's etcd) that a node without a vote keeps.
 type replica struct {
 	mu      sync.Mutex
 	data    map[string]store.KV
@@ -141,8 +141,9 @@ func (r *replica) list(prefix string) ([]store.KV, int64) {
 	return kvs, r.history.revision
 }
 
-// watch passes the changes under prefix to deliver until that fails or ctx is done. A watch of all keys also gets
-// empty batches, because the slots that a transaction writes are not replicated but do raise the revision.
+// watch passes the changes under prefix to deliver until that fails or ctx is done. A watch of all keys also gets empty
+// batches, because the deduplication keys (etcd.Attempt.Slot) that a transaction writes are not replicated but do raise
+// the revision.
 func (r *replica) watch(ctx context.Context, prefix string, from int64, deliver func(store.Batch) error) error {
 	r.mu.Lock()
 	loads := r.reloads

@@ -38,7 +38,7 @@ type Voter interface {
 	LeaderName() string // "" without quorum
 }
 
-// Service answers the clients of one voter.
+// Service answers the requests that nodes without a vote (clients) send to one voter.
 type Service struct {
 	voter Voter
 	feed  *feed

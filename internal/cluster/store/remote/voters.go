@@ -29,7 +29,7 @@ const (
 	retryPause      = 100 * time.Millisecond
 )
 
-// Network connects a client to the agents of other nodes.
+// Network connects a client to the agents (Sauh's per-node daemons) of other nodes.
 type Network interface {
 	// Nodes returns the other nodes: those that are believed to vote, and the rest.
 	Nodes() (voters, others []string)

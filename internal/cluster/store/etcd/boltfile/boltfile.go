@@ -1,6 +1,6 @@
 // Package boltfile reads a bbolt database that may be damaged.
 //
-// bbolt maps its file and trusts the pages, and its own check runs in goroutines that the caller cannot guard. A
+// bbolt maps its file and trusts the pages, and its own check runs in goroutines whose panics escape the caller. A
 // truncated or garbled file therefore kills the process with SIGBUS, a panic or endless recursion. This reader uses
 // plain reads and visits each page at most once, so every input ends in a result or an error.
 package boltfile

@@ -10,7 +10,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// World is the environment that a configuration is checked against: the cluster's nodes, and what guests use.
+// Environment is what a configuration is checked against: the cluster's nodes, and the networks, addresses and port
+// forwards that guests use.
 type World struct {
 	// Hosts are the nodes that run guests.
 	Hosts      []string
@@ -82,7 +83,7 @@ func (w World) guestsOn(network string, matches func(Attachment) bool) (users []
 	return slices.Compact(users)
 }
 
-// stranded lists the addresses that are usable in was, but not in n.
+// stranded lists the addresses in use that are valid in the old network was, but not in its replacement n.
 func (w World) stranded(was, n Network) (users []string) {
 	lost := func(a netip.Addr) bool { return was.CheckAddress(a) == nil && n.CheckAddress(a) != nil }
 	for _, a := range w.NICs {
