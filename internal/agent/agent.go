@@ -8,12 +8,13 @@
 //
 // These invariants hold across the components:
 //
-//   - A guest boots only through lifecycle.Starter, which records the node's fencing epoch before it reads ownership,
-//     storages and HA resources linearizably.
+//   - A guest boots only through lifecycle.Starter. It records the node's epoch (a counter that rises each time the
+//     node is fenced) before it reads ownership, storages and HA resources linearizably.
 //   - Only the guard, the daemon that freezes HA-managed guests when the node's lease expires, creates the cgroup of
 //     such a guest.
 //   - A guest's operations are serialized by its lock in guest.Locks.
-//   - No decision relies on the store cache unless a transaction compares the revisions again.
+//   - No decision relies on the store cache (the node's in-memory copy of the cluster's etcd) unless a transaction
+//     compares the revisions again.
 //   - Stopping the agent never stops a guest: the restarted agent adopts the running ones.
 package agent
 

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The guard and the agent each have their own constant.
+// The agent and the guard (the node's self-fencing daemon) each have their own constant for the socket's path.
 func TestAgentAndGuardUseSameSocket(t *testing.T) {
 	if got := nodeconfig.DefaultPaths().GuardSocket(); got != guard.DefaultSocket {
 		t.Errorf("the agent uses %s and the guard %s", got, guard.DefaultSocket)
@@ -35,7 +35,7 @@ func TestNonMemberShowsGuardStatus(t *testing.T) {
 	}
 }
 
-// The previous agent exited in the middle of a wipe.
+// The agent exited while it was deleting the files of its membership.
 func TestInterruptedWipeIsCompleted(t *testing.T) {
 	a := agenttest.NewAgentAt(t)
 	p := a.Opts.Paths

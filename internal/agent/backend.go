@@ -42,7 +42,8 @@ type guests struct {
 	*migration.Source
 }
 
-// backend assigns a component to each role of the API. Components that only the API uses are created here.
+// backend assigns a component to each role, that is, to each interface that the API's handlers call. Components that
+// only the API uses are created here.
 func (m *Member) backend(a *Agent) server.Backend {
 	return server.Backend{
 		Cluster:  a,

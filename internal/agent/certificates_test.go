@@ -21,8 +21,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// certNode is a whole agent on loopback that can be stopped and started again.
-type certNode struct {
+// loopbackNode is a complete agent on a loopback address that can be stopped and started again.
+type loopbackNode struct {
 	*client.Client
 	t       *testing.T
 	address string
@@ -32,8 +32,8 @@ type certNode struct {
 	ended   chan error // the result of the agent's Run
 }
 
-func newCertNode(t *testing.T, number int) *certNode {
-	n := &certNode{t: t, address: fmt.Sprint("127.0.1.", number), opts: agenttest.NewAgentAt(t).Opts}
+func newLoopbackNode(t *testing.T, number int) *loopbackNode {
+	n := &loopbackNode{t: t, address: fmt.Sprint("127.0.1.", number), opts: agenttest.NewAgentAt(t).Opts}
 	n.opts.Log = slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})).With("agent",
 		number)
 	n.opts.Lease.Renew = 200 * time.Millisecond
@@ -45,7 +45,7 @@ func newCertNode(t *testing.T, number int) *certNode {
 	return n
 }
 
-func (n *certNode) start() {
+func (n *loopbackNode) start() {
 	n.agent = emulatingAgent(n.t, n.opts)
 	_, err := os.Stat(n.opts.Paths.Membership())
 	ctx, cancel := context.WithCancel(n.t.Context())
@@ -64,15 +64,15 @@ func (n *certNode) start() {
 	})
 }
 
-func (n *certNode) member() *agent.Member { return testutil.Value(n.agent.Member())(n.t) }
+func (n *loopbackNode) member() *agent.Member { return testutil.Value(n.agent.Member())(n.t) }
 
-func (n *certNode) create() {
+func (n *loopbackNode) create() {
 	testutil.Must(n.t, n.CreateCluster(n.t.Context(), api.CreateClusterRequest{Name: "test"}))
 	testutil.Must(n.t, n.member().ReleaseLocalhost())
 }
 
-func (n *certNode) join(member *certNode) {
-	testutil.Eventually(n.t, "the node joins", func() bool { // etcd refuses for a while after a change of members
+func (n *loopbackNode) join(member *loopbackNode) {
+	testutil.Eventually(n.t, "the node joins", func() bool { // etcd refuses for a while after a membership change
 		key, err := member.agent.Key(n.t.Context(), 0)
 		if err == nil {
 			err = n.agent.Join(n.t.Context(), key.Key, "")
@@ -82,20 +82,20 @@ func (n *certNode) join(member *certNode) {
 	testutil.Must(n.t, n.member().ReleaseLocalhost())
 }
 
-func (n *certNode) mustWrite() {
+func (n *loopbackNode) mustWrite() {
 	testutil.Eventually(n.t, n.address+" can write", func() bool {
 		_, err := n.agent.Key(n.t.Context(), 0)
 		return err == nil
 	})
 }
 
-func (n *certNode) caKey() []byte {
+func (n *loopbackNode) caKey() []byte {
 	kv, _ := n.member().Cache.Snapshot().Get(state.CAKeyKey)
 	return kv.Value
 }
 
-// accepts counts the ports, of the API and of the store, on which the node serves the client.
-func (n *certNode) accepts(c *http.Client) (ports int) {
+// countAcceptingPorts returns how many of the node's ports, that of the API and that of etcd, accept the client.
+func (n *loopbackNode) countAcceptingPorts(c *http.Client) (ports int) {
 	for _, url := range []string{":8006/api2/json/version", ":2380/version"} {
 		if resp, err := c.Do(
 			testutil.Value(http.NewRequestWithContext(n.t.Context(), http.MethodGet, "https://"+n.address+url,
@@ -117,16 +117,16 @@ func clientWith(config *tls.Config) *http.Client {
 
 func TestARemovedNodesCertificateStopsWorking(t *testing.T) {
 	testutil.Slow(t, "waits for the store to allow three changes of its members")
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
-	n1, n2, n3 := newCertNode(t, 1), newCertNode(t, 2), newCertNode(t, 3)
+	n1, n2, n3 := newLoopbackNode(t, 1), newLoopbackNode(t, 2), newLoopbackNode(t, 3)
 	n1.create()
 	n2.join(n1)
 	n3.join(n1)
 	established, fresh := clientWith(n3.member().Certs.Client()), n3.member().Certs.Client()
 	ca := testutil.Value(certs.ParsePair(certs.EncodeCert(n3.member().Certs.CA()), n3.caKey()))(t)
-	if got := n1.accepts(established); got != 2 {
+	if got := n1.countAcceptingPorts(established); got != 2 {
 		t.Fatalf("a member is served on %d ports, want 2", got)
 	}
 	request := testutil.Value(http.NewRequestWithContext(t.Context(), http.MethodGet,
@@ -152,7 +152,7 @@ func TestARemovedNodesCertificateStopsWorking(t *testing.T) {
 		}
 		for what, c := range clients {
 			testutil.Eventually(t, when+", "+what+" is refused", func() bool {
-				return n1.accepts(c)+n2.accepts(c) == 0
+				return n1.countAcceptingPorts(c)+n2.countAcceptingPorts(c) == 0
 			})
 		}
 	}
@@ -170,24 +170,24 @@ func TestARemovedNodesCertificateStopsWorking(t *testing.T) {
 
 func TestAMemberThatWasOffAcceptsNodesThatJoinedOrRenewedMeanwhile(t *testing.T) {
 	testutil.Slow(t, "starts five agents")
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
-	n1, n2, n3, n4, n5 := newCertNode(t, 1), newCertNode(t, 2), newCertNode(t, 3), newCertNode(t, 4), newCertNode(t, 5)
+	n1, n2, n3, n4, n5 := newLoopbackNode(t, 1), newLoopbackNode(t, 2), newLoopbackNode(t, 3), newLoopbackNode(t, 4), newLoopbackNode(t, 5)
 	n1.create()
-	for _, n := range []*certNode{n2, n3, n4} {
+	for _, n := range []*loopbackNode{n2, n3, n4} {
 		n.join(n1)
 	}
 	testutil.Must(t, n2.member().Membership.CatchUp(t.Context()))
 	n2.stop()
 	n5.join(n1)
 	clients := map[string]*http.Client{}
-	for name, n := range map[string]*certNode{"n4": n4, "n5": n5} {
+	for name, n := range map[string]*loopbackNode{"n4": n4, "n5": n5} {
 		testutil.Value(n.RenewCertificate(t.Context(), name))(t)
 		clients[name] = clientWith(n.member().Certs.Client())
 	}
 	ca := testutil.Value(certs.ParsePair(certs.EncodeCert(n1.member().Certs.CA()), n1.caKey()))(t)
-	for _, n := range []*certNode{n1, n3, n4, n5} {
+	for _, n := range []*loopbackNode{n1, n3, n4, n5} {
 		n.stop()
 	}
 
@@ -196,9 +196,9 @@ func TestAMemberThatWasOffAcceptsNodesThatJoinedOrRenewedMeanwhile(t *testing.T)
 		t.Fatal("n2 is not out of date")
 	}
 	for name, c := range clients {
-		testutil.Eventually(t, "n2 accepts "+name, func() bool { return n2.accepts(c) == 2 })
+		testutil.Eventually(t, "n2 accepts "+name, func() bool { return n2.countAcceptingPorts(c) == 2 })
 	}
-	if n2.accepts(clientWith(certs.Client(testutil.Value(ca.Issue("n5", nil, time.Now()))(t), ca.Cert, nil))) != 0 {
+	if n2.countAcceptingPorts(clientWith(certs.Client(testutil.Value(ca.Issue("n5", nil, time.Now()))(t), ca.Cert, nil))) != 0 {
 		t.Error("an out-of-date member accepts a certificate that no member endorsed")
 	}
 	n4.start()
@@ -207,16 +207,16 @@ func TestAMemberThatWasOffAcceptsNodesThatJoinedOrRenewedMeanwhile(t *testing.T)
 }
 
 func TestCertificatesAreRenewedWhileRunningAndAfterExpiry(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
-	n1, n2 := newCertNode(t, 1), newCertNode(t, 2)
+	n1, n2 := newLoopbackNode(t, 1), newLoopbackNode(t, 2)
 	n1.create()
 	n2.join(n1)
 	keeper, caKey := n2.member().Certs, n2.caKey()
 	old := keeper.Cert()
 	testutil.Value(n1.RenewCertificate(t.Context(), "n2"))(t)
-	if keeper.Cert().Equal(old) || n1.accepts(clientWith(keeper.Client())) != 2 {
+	if keeper.Cert().Equal(old) || n1.countAcceptingPorts(clientWith(keeper.Client())) != 2 {
 		t.Error("the new certificate is not in use, or is refused")
 	}
 	for _, port := range []string{":8006", ":2380"} {
@@ -230,7 +230,7 @@ func TestCertificatesAreRenewedWhileRunningAndAfterExpiry(t *testing.T) {
 
 	n2.stop()
 	testutil.Must(t, keeper.Renew(caKey, nil, time.Now().AddDate(-certs.NodeYears-1, 0, 0)))
-	if n1.accepts(clientWith(keeper.Client())) != 0 {
+	if n1.countAcceptingPorts(clientWith(keeper.Client())) != 0 {
 		t.Error("an expired certificate is accepted")
 	}
 	n2.start()

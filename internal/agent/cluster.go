@@ -57,7 +57,8 @@ func (a *Agent) Info(ctx context.Context) (api.NodeInfo, error) {
 	return info, nil
 }
 
-// queryGuard queries the guard directly, for a node that is not a member and so has no cached status.
+// queryGuard queries the guard (the node's self-fencing daemon) directly, for a node that is not a member and so has no
+// cached status.
 func (a *Agent) queryGuard(ctx context.Context) api.GuardStatus {
 	ctx, cancel := context.WithTimeout(ctx, guardTimeout)
 	defer cancel()
@@ -230,7 +231,7 @@ func (a *Agent) Remove(ctx context.Context, node string) error {
 		return model.Invalidf("node", "%s is the local node; use `sauh cluster leave`", node)
 	}
 	if _, err := m.Roster.Node(node); err != nil {
-		// An earlier attempt may have deleted the records, but not yet the store member.
+		// An earlier attempt may have deleted the node's records, but not yet its etcd member.
 		if id, merr := m.Membership.MemberID(ctx, node); merr != nil || id == "" {
 			return err
 		}

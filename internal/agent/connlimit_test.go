@@ -21,8 +21,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// secured serves the node's API over TLS, and returns its address and a client configuration.
-func secured(n *agenttest.Node) (address string, client *tls.Config) {
+// serveTLS serves the node's API over TLS, and returns its address and a client configuration.
+func serveTLS(n *agenttest.Node) (address string, client *tls.Config) {
 	n.T.Helper()
 	ca := testutil.Value(certs.NewCA("test", time.Now()))(n.T)
 	self := testutil.Value(ca.Issue("n1", []string{"127.0.0.1"}, time.Now()))(n.T)
@@ -46,7 +46,7 @@ func secured(n *agenttest.Node) (address string, client *tls.Config) {
 
 func TestIdleConnectionsDoNotLockOutClients(t *testing.T) {
 	n := agenttest.NewNode(t)
-	address, secure := secured(n)
+	address, secure := serveTLS(n)
 	ask := func(c *http.Client) {
 		t.Helper()
 		resp, err := c.Get("https://" + address + "/api2/json/access/domains")
@@ -82,7 +82,7 @@ func TestIdleConnectionsDoNotLockOutClients(t *testing.T) {
 
 func TestOversizedHeaderIsRejected(t *testing.T) {
 	n := agenttest.NewNode(t)
-	address, secure := secured(n)
+	address, secure := serveTLS(n)
 	transport := &http.Transport{TLSClientConfig: secure}
 	defer transport.CloseIdleConnections()
 	req := testutil.Value(http.NewRequestWithContext(t.Context(), http.MethodGet,
@@ -115,7 +115,7 @@ func TestNodeRecordsEvents(t *testing.T) {
 
 func TestCustomCertificateIsServedForItsName(t *testing.T) {
 	n := agenttest.NewNode(t)
-	address, secure := secured(n)
+	address, secure := serveTLS(n)
 	ca := testutil.Value(certs.NewCA("authority", time.Now()))(t)
 	p := testutil.Value(ca.Issue("cloud.example.org", nil, time.Now()))(t)
 	out := hostinfo.Settings{Paths: n.Agent.Opts.Paths, Own: n.Member.CustomCert}

@@ -31,8 +31,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// examiner implements api.Doctor, which collects the facts for `sauh doctor`. It runs one examination at a time, and
-// callers that arrive during one share its result.
+// examiner implements api.Doctor, which collects the facts for the diagnostic command `sauh doctor`. It runs one
+// examination at a time, and callers that arrive during one share its result.
 type examiner struct {
 	Check func(context.Context) core.Node
 
@@ -186,8 +186,8 @@ func (m *Member) checkSetAside(ctx context.Context) (func(*core.Node), error) {
 	return func(n *core.Node) { n.SetAside = found }, nil
 }
 
-// leftVolumeIssues reports the node-local volumes that this node's guests left behind on other nodes when they were
-// recovered.
+// leftVolumeIssues reports the node-local volumes that this node's guests left behind on failed nodes when HA recovered
+// them.
 func (m *Member) leftVolumeIssues() (out []core.Issue) {
 	snap := m.Cache.Snapshot()
 	for _, g := range m.Guests.Local() {

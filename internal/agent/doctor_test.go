@@ -40,7 +40,7 @@ func TestDoctorCollectsLocalNodeStatus(t *testing.T) {
 		got.Storages[0].Total == 0 {
 		t.Errorf("storages: %+v", got.Storages)
 	}
-	for i, want := range []string{"10.0.0.1", "10.0.1.1"} { // no test machine has these
+	for i, want := range []string{"10.0.0.1", "10.0.1.1"} { // no test machine has these addresses
 		if len(got.Addresses) != 2 || got.Addresses[i].Address != want || got.Addresses[i].Interface != "" {
 			t.Errorf("addresses: %+v", got.Addresses)
 		}

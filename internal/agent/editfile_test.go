@@ -19,11 +19,11 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// interfere lets another node change the key just before each of this node's next writes of it.
-func interfere(n *agenttest.Node, key string, timings int) {
+// injectConflicts makes another node change the key just before each of this node's next count writes to it.
+func injectConflicts(n *agenttest.Node, key string, count int) {
 	n.Store.OnTxn(func(tx store.Txn) error {
-		if timings > 0 && len(tx.Then) > 0 && tx.Then[0].Key == key {
-			timings--
+		if count > 0 && len(tx.Then) > 0 && tx.Then[0].Key == key {
+			count--
 			agenttest.PutKey(n.T, n.Other, key, n.Get(key)+"theirs ")
 		}
 		return nil
@@ -32,7 +32,7 @@ func interfere(n *agenttest.Node, key string, timings int) {
 
 func TestEditIsRetriedAfterConflict(t *testing.T) {
 	n := agenttest.NewNode(t)
-	interfere(n, "config/x", 4)
+	injectConflicts(n, "config/x", 4)
 	tries := 0
 	testutil.Must(t, state.EditFile(t.Context(), n.Store, "change x", "config/x", func(old []byte) ([]byte, error) {
 		tries++
@@ -45,7 +45,7 @@ func TestEditIsRetriedAfterConflict(t *testing.T) {
 
 func TestEditGivesUpWithReadableError(t *testing.T) {
 	n := agenttest.NewNode(t)
-	interfere(n, "config/x", 100)
+	injectConflicts(n, "config/x", 100)
 	tries := 0
 	err := state.EditFile(t.Context(), n.Store, "change x", "config/x", func([]byte) ([]byte, error) {
 		tries++

@@ -10,8 +10,9 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// fillDisk restarts the agent with its store on a file system that has too little space, and returns what frees it.
-func (n *certNode) fillDisk() (free func()) {
+// fillDisk restarts the agent with its etcd data on a file system that has too little space. Calling free frees the
+// space.
+func (n *loopbackNode) fillDisk() (free func()) {
 	n.stop()
 	dir, saved := n.opts.Paths.StoreData(), filepath.Join(n.t.TempDir(), "store")
 	testutil.Must(n.t, os.CopyFS(saved, os.DirFS(dir)))
@@ -24,10 +25,10 @@ func (n *certNode) fillDisk() (free func()) {
 
 func TestAVoterWithAFullDiskIsReportedAndCanLoseItsVote(t *testing.T) {
 	testutil.Slow(t, "waits for the store to allow three changes of its members")
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
-	n1, n2, n3 := newCertNode(t, 1), newCertNode(t, 2), newCertNode(t, 3)
+	n1, n2, n3 := newLoopbackNode(t, 1), newLoopbackNode(t, 2), newLoopbackNode(t, 3)
 	n1.create()
 	n2.join(n1)
 	n3.join(n1)

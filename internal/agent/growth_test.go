@@ -14,8 +14,9 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// allocationsPerCreate counts the allocations of creating a guest on a node that has many, and of the components that
-// each such change wakes. Reading a guest's configuration allocates, so a pass over all guests shows in the count.
+// allocationsPerCreate counts the allocations for creating one guest on a node that has many, including those of the
+// components that react to the change. Reading a guest's configuration allocates, so a pass over all guests shows in
+// the count.
 func allocationsPerCreate(t *testing.T, guests int) float64 {
 	n := agenttest.NewNode(t)
 	n.Put(state.ClusterFirewallKey, "[OPTIONS]\nenable: 1\n")

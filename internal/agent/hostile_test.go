@@ -50,7 +50,7 @@ func TestGuestConfigSizeIsLimited(t *testing.T) {
 	if err := n.Create(200, "sshkeys", keys); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a new guest: %v", err)
 	}
-	n.Put(key, "cores: 1\nsshkeys: "+keys+"\n") // like an imported one
+	n.Put(key, "cores: 1\nsshkeys: "+keys+"\n") // as in an imported configuration
 	testutil.Must(t, n.Set("", "sshkeys", "cores", "2"))
 }
 

@@ -172,11 +172,11 @@ func (m *Member) publishOnce(ctx context.Context, version, webURL string, host *
 	n.WebURL = webURL
 	host.Describe(&n)
 	if n.Witness {
-		// a witness runs no guests, so its features must not limit those of other nodes
+		// a witness (a node that only votes) runs no guests, so its features must not limit those of other nodes
 		n.QEMU, n.Accel, n.CPUFeatures = "", "", ""
 	}
 	probed := n.Witness || n.Accel != ""
-	if !probed { // publish only the feature level for now, because other nodes may be waiting for it
+	if !probed { // for now, publish only the feature level (the protocol version), which other nodes may be waiting for
 		n = rec.Value
 		n.Level = ha.Level
 	}

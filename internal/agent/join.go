@@ -63,8 +63,8 @@ func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) e
 	if err != nil {
 		return err
 	}
-	// An empty PublicKey identifies a cluster that runs Sauh 0.1.0a. That release would also give a witness, or a node
-	// with one network, a store configuration that cannot start.
+	// An empty PublicKey identifies a cluster that runs Sauh 0.1.0a. That release would also give a witness (a node
+	// that only votes), or a node with one network, an etcd configuration that cannot start.
 	if reply.Node.PublicKey == "" { // the cluster rolls back the join when this node does not start
 		return model.Errorf(model.ErrConflict, "cluster %s runs a release before Sauh %s; upgrade its nodes, and "+
 			"join again with a new key", reply.Cluster.Name, ha.MinRelease)

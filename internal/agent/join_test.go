@@ -281,7 +281,7 @@ func TestJoinRefusedByStoreIsRolledBack(t *testing.T) {
 	}
 }
 
-// A learner that has not started yet has no name in the store; the joining node's own list must have one for it.
+// A learner that has not started yet has no name in etcd, but the joining node's initial member list must name it.
 func TestInitialMemberListNamesUnstartedLearners(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()
@@ -329,7 +329,7 @@ func TestNodeWithoutRecordCanBeRemovedFromStore(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 	n.Store.MemberList = append(n.Store.MemberList, etcd.Member{ID: "2", Name: "n2"})
-	n.Delete(model.NodePrefix + "n2") // an earlier try got this far
+	n.Delete(model.NodePrefix + "n2") // an earlier attempt deleted the record, and then failed
 	testutil.Must(t, n.Agent.Remove(t.Context(), "n2"))
 	if members, _ := n.Store.Members(t.Context()); len(members) != 1 {
 		t.Errorf("the store still has %v", members)
@@ -393,7 +393,7 @@ func TestMemberCannotCreateOrJoinAnotherCluster(t *testing.T) {
 	testutil.WantError(t, n.Agent.Join(t.Context(), agenttest.TestKey().Encode(), ""), model.ErrExists, want)
 }
 
-// The store added the learner, but the response was lost. The learner has no name by which it could be removed.
+// etcd added the learner, but the response was lost. The learner has no name by which it could be removed.
 func TestLearnerWithLostResponseIsRolledBack(t *testing.T) {
 	n := agenttest.NewNode(t)
 	now := time.Now()

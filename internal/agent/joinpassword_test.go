@@ -35,9 +35,9 @@ import (
 
 const rootPassword = "correct horse&battery"
 
-// isolated runs the test again in new user, network and mount namespaces, and reports whether this is that run. Whole
-// agents listen on fixed ports and change kernel settings.
-func isolated(t *testing.T) bool {
+// inOwnNamespaces runs the test again in new user, network and mount namespaces, and reports whether this is that run.
+// Complete agents need that, because they listen on fixed ports and change kernel settings.
+func inOwnNamespaces(t *testing.T) bool {
 	const mark = "SAUH_TEST_ISOLATED"
 	if os.Getenv(mark) != "" {
 		testutil.Must(t, netlink.LinkSetUp(testutil.Value(netlink.LinkByName("lo"))(t)))
@@ -152,7 +152,7 @@ func setRootPassword(t *testing.T, users string) {
 }
 
 func TestANodeJoinsWithTheRootPassword(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	dir, ctx := t.TempDir(), t.Context()

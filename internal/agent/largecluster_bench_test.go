@@ -40,9 +40,9 @@ func (c *largeCluster) get(client *http.Client, server string) (time.Duration, i
 	return time.Since(begun), int(n), err
 }
 
-func at(timings []time.Duration, part float64) time.Duration {
+func percentile(timings []time.Duration, fraction float64) time.Duration {
 	slices.Sort(timings)
-	return timings[min(int(part*float64(len(timings))), len(timings)-1)]
+	return timings[min(int(fraction*float64(len(timings))), len(timings)-1)]
 }
 
 // peakMiB returns the peak memory of this process: the agent with its store, the simulated nodes and the clients.
@@ -77,11 +77,12 @@ func (c *largeCluster) compressionTime() time.Duration {
 		testutil.Must(c.T, z.Close())
 		timings = append(timings, time.Since(start))
 	}
-	return at(timings, 0.5)
+	return percentile(timings, 0.5)
 }
 
-// One client polls once a second, so it shares no response with another; then right after a guest was changed. Either
-// response must take at most 60 ms, and less than compressing the list. See docs/reference/performance.md.
+// One client polls once a second, so that it shares no cached response with another client. It then polls right after a
+// guest has changed. Both kinds of response must take at most 60 ms, and less time than compressing the list. See
+// docs/reference/performance.md.
 func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 	const mostMiB = 400
 	resetPeak(b)
@@ -106,12 +107,12 @@ func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 	}
 	peak := peakMiB(b) // before the baseline allocates
 	baseline := c.compressionTime()
-	b.ReportMetric(0, "ns/op") // it waits most of the time
+	b.ReportMetric(0, "ns/op") // the benchmark sleeps most of the time
 	b.ReportMetric(baseline.Seconds()*1000, "baseline-ms")
 	b.ReportMetric(float64(n)/(1<<20), "MiB/answer")
-	if max(at(timings, 0.5), at(changed, 0.5)) > baseline {
+	if max(percentile(timings, 0.5), percentile(changed, 0.5)) > baseline {
 		b.Errorf("median %v, after a change %v; want at most the %v that compressing the list takes",
-			at(timings, 0.5), at(changed, 0.5), baseline)
+			percentile(timings, 0.5), percentile(changed, 0.5), baseline)
 	}
 	figure.Times("api/median", timings).Within(60 * time.Millisecond).Report(b)
 	figure.Times("api/median after a change", changed).Within(60 * time.Millisecond).Report(b)

@@ -27,20 +27,20 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// changing is a cluster that changes randomly between requests.
-type changing struct {
+// changingCluster is a cluster that changes randomly between requests.
+type changingCluster struct {
 	*largeCluster
 	*rand.Rand
-	where map[model.VMID]string // the node of each guest
+	nodeOf map[model.VMID]string // the node of each guest
 }
 
 // The list caches unchanged entries. After each of many changes, it must equal that of a fresh server, for every user.
 func TestCachedResourceListEqualsFreshOne(t *testing.T) {
 	const nodes, count = 4, 40
 	seed := testutil.Seed(t)
-	c := &changing{newLargeCluster(t, nodes, count), rand.New(rand.NewPCG(seed, 0)), map[model.VMID]string{}}
+	c := &changingCluster{newLargeCluster(t, nodes, count), rand.New(rand.NewPCG(seed, 0)), map[model.VMID]string{}}
 	for i := range count {
-		c.where[model.MinVMID+model.VMID(i)] = simNode(1 + i%nodes)
+		c.nodeOf[model.MinVMID+model.VMID(i)] = simNode(1 + i%nodes)
 	}
 	users := []string{"mon@pve!tk", "some@pve!tk", "few@pve!tk"}
 	testutil.Must(t, c.Member.Backend.Access.UpdateAccessDB(t.Context(), func(b *access.Database) error {
@@ -65,11 +65,11 @@ func TestCachedResourceListEqualsFreshOne(t *testing.T) {
 		}
 		uncached := server.New(fresh, server.Options{})
 		for _, user := range users {
-			got, want := c.guestsSeen(c.Member.Handler, user, "gzip"), c.guestsSeen(uncached, user, "")
+			got, want := c.listedGuests(c.Member.Handler, user, "gzip"), c.listedGuests(uncached, user, "")
 			if diff := cmp.Diff(want, got); diff != "" {
 				t.Fatalf("seed %d, step %d: %s sees after %s (-fresh +cached):\n%s", seed, step, user, what, diff)
 			}
-			if diff := cmp.Diff(c.mayBeSeen(user), vmids(got)); diff != "" {
+			if diff := cmp.Diff(c.permittedGuests(user), vmids(got)); diff != "" {
 				t.Fatalf("seed %d, step %d: %s may not see after %s what he does (-may +sees):\n%s",
 					seed, step, user, what, diff)
 			}
@@ -78,18 +78,18 @@ func TestCachedResourceListEqualsFreshOne(t *testing.T) {
 }
 
 // change makes one random change and describes it.
-func (c *changing) change() string {
-	all := make([]model.VMID, 0, len(c.where))
-	for id := range c.where {
+func (c *changingCluster) change() string {
+	all := make([]model.VMID, 0, len(c.nodeOf))
+	for id := range c.nodeOf {
 		all = append(all, id)
 	}
 	slices.Sort(all)
 	id := all[c.IntN(len(all))]
-	node, other := c.where[id], simNode(1+c.IntN(4))
+	node, other := c.nodeOf[id], simNode(1+c.IntN(4))
 	file := fmt.Sprintf("name: g%d\nmemory: %d\ntags: t%d\n", c.IntN(100), 512*(1+c.IntN(8)), c.IntN(3))
 	switch c.IntN(9) {
 	case 0:
-		c.runs(node, id, &model.Guest{
+		c.reportGuest(node, id, &model.Guest{
 			VMID: id, Node: node, Name: "new", Status: "running", PID: 7, MemoryMiB: 512, Uptime: c.Int64N(1e6),
 		})
 		c.Put(model.GuestConfigKey(node, id), file)
@@ -97,30 +97,30 @@ func (c *changing) change() string {
 	case 1:
 		id = all[len(all)-1] + 1 + model.VMID(c.IntN(3))
 		c.Put(model.GuestConfigKey(other, id), file)
-		c.where[id] = other
+		c.nodeOf[id] = other
 		return fmt.Sprintf("guest %s was created on %s", id, other)
 	case 2:
-		c.runs(node, id, nil)
+		c.reportGuest(node, id, nil)
 		c.Delete(model.GuestConfigKey(node, id))
-		delete(c.where, id)
+		delete(c.nodeOf, id)
 		return fmt.Sprintf("guest %s on %s was destroyed", id, node)
 	case 3:
 		if other == node {
 			return "nothing"
 		}
-		c.runs(node, id, nil)
-		c.runs(other, id, &model.Guest{VMID: id, Node: other, Name: "moved", Status: "running", PID: 8})
+		c.reportGuest(node, id, nil)
+		c.reportGuest(other, id, &model.Guest{VMID: id, Node: other, Name: "moved", Status: "running", PID: 8})
 		c.commit([]store.Op{
 			store.Delete(model.GuestConfigKey(node, id)), store.Put(model.GuestConfigKey(other, id), []byte(file)),
 		})
 		c.Sync()
-		c.where[id] = other
+		c.nodeOf[id] = other
 		return fmt.Sprintf("guest %s moved from %s to %s", id, node, other)
 	case 4:
 		c.Put(state.HAResourcesKey, fmt.Sprintf("vm: %s\n\tstate %s\n", id, []string{"started", "stopped"}[c.IntN(2)]))
 		return fmt.Sprintf("HA has guest %s alone", id)
 	case 5:
-		c.book(func(b *access.Database) error {
+		c.editUsers(func(b *access.Database) error {
 			if b.PoolOf(id) != "" {
 				return nil
 			}
@@ -128,7 +128,7 @@ func (c *changing) change() string {
 		})
 		return fmt.Sprintf("guest %s is in a pool", id)
 	case 6:
-		c.book(func(b *access.Database) error {
+		c.editUsers(func(b *access.Database) error {
 			if b.PoolOf(id) == "" {
 				return nil
 			}
@@ -146,22 +146,22 @@ func (c *changing) change() string {
 	}
 }
 
-func (c *changing) book(f func(*access.Database) error) {
+func (c *changingCluster) editUsers(f func(*access.Database) error) {
 	c.T.Helper()
 	testutil.Must(c.T, c.Member.Backend.Access.UpdateAccessDB(c.T.Context(), f))
 }
 
-func (c *changing) grant(path, user, role string) {
+func (c *changingCluster) grant(path, user, role string) {
 	c.T.Helper()
-	c.book(func(b *access.Database) error {
+	c.editUsers(func(b *access.Database) error {
 		return b.Grant(b.Privileges(access.Root), access.ACLChange{
 			Path: path, Users: []string{user}, Roles: []string{role}, Propagate: true,
 		})
 	})
 }
 
-// runs makes a node report g for a guest, or nothing if g is nil.
-func (c *changing) runs(node string, id model.VMID, g *model.Guest) {
+// reportGuest makes a node report the status g for a guest, or nothing if g is nil.
+func (c *changingCluster) reportGuest(node string, id model.VMID, g *model.Guest) {
 	c.T.Helper()
 	c.mu.Lock()
 	text := c.responses[node+" guests"]
@@ -183,8 +183,8 @@ var (
 	vmidField  = regexp.MustCompile(`"vmid":(\d+)`)
 )
 
-// guestsSeen returns the rows that a user gets, without the volatile fields.
-func (c *changing) guestsSeen(h http.Handler, user, encoding string) []string {
+// listedGuests returns the rows that a user gets, without the volatile fields.
+func (c *changingCluster) listedGuests(h http.Handler, user, encoding string) []string {
 	c.T.Helper()
 	r := httptest.NewRequestWithContext(c.T.Context(), http.MethodGet, "https://n1/api2/json/cluster/resources?type=vm",
 		http.NoBody)
@@ -196,7 +196,7 @@ func (c *changing) guestsSeen(h http.Handler, user, encoding string) []string {
 	if w.Header().Get("Content-Encoding") == "gzip" {
 		z, err := gzip.NewReader(w.Body)
 		testutil.Must(c.T, err)
-		z.Multistream(false) // as many clients
+		z.Multistream(false) // as many clients do
 		body = z
 	}
 	b, err := io.ReadAll(body)
@@ -222,13 +222,13 @@ func vmids(rows []string) []string {
 	return out
 }
 
-func (c *changing) mayBeSeen(user string) []string {
+func (c *changingCluster) permittedGuests(user string) []string {
 	c.T.Helper()
-	book, err := c.Member.Backend.Access.AccessDB()
+	db, err := c.Member.Backend.Access.AccessDB()
 	testutil.Must(c.T, err)
 	out := []string{}
-	for id := range c.where {
-		if book.Privileges(user).Has("/vms/"+id.String(), "VM.Audit") {
+	for id := range c.nodeOf {
+		if db.Privileges(user).Has("/vms/"+id.String(), "VM.Audit") {
 			out = append(out, id.String())
 		}
 	}

@@ -106,11 +106,11 @@ func largeClusterOf(n *agenttest.Node, nodes, guests int) *largeCluster {
 			id, i>>8&255, i&255, id, i))
 	}
 	c.commit(ops)
-	b.Cleanup(c.others(nodes, guests))
-	testutil.Must(b, c.Member.Backend.Access.UpdateAccessDB(b.Context(), func(book *access.Database) error {
-		book.Users["mon@pve"] = &access.User{Enabled: true, Tokens: map[string]*access.Token{"tk": {}}}
-		book.Secrets["mon@pve!tk"] = access.HashToken(simSecret)
-		return book.Grant(book.Privileges(access.Root), access.ACLChange{
+	b.Cleanup(c.simulateOtherNodes(nodes, guests))
+	testutil.Must(b, c.Member.Backend.Access.UpdateAccessDB(b.Context(), func(db *access.Database) error {
+		db.Users["mon@pve"] = &access.User{Enabled: true, Tokens: map[string]*access.Token{"tk": {}}}
+		db.Secrets["mon@pve!tk"] = access.HashToken(simSecret)
+		return db.Grant(db.Privileges(access.Root), access.ACLChange{
 			Path: "/", Users: []string{"mon@pve"}, Roles: []string{"PVEAuditor"}, Propagate: true,
 		})
 	}))
@@ -139,8 +139,8 @@ func (c *largeCluster) setGuests(node string, guests []model.Guest) {
 	c.responses[node+" guests"] = state.MustJSON(peer.Response[[]model.Guest]{Data: guests})
 }
 
-// others simulates the other nodes until end is called.
-func (c *largeCluster) others(nodes, guests int) (end func()) {
+// simulateOtherNodes simulates the other nodes until end is called.
+func (c *largeCluster) simulateOtherNodes(nodes, guests int) (end func()) {
 	c.responses = map[string][]byte{}
 	running := map[string][]model.Guest{}
 	for i := range guests {

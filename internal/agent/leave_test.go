@@ -22,8 +22,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// ofTwo returns the member n1 of a cluster with n2, with its membership on disk.
-func ofTwo(t *testing.T) *agenttest.Node {
+// newMemberOfTwo returns node n1 of a cluster of n1 and n2, with its membership on disk.
+func newMemberOfTwo(t *testing.T) *agenttest.Node {
 	t.Helper()
 	n := agenttest.NewNode(t)
 	n.StartGuard()
@@ -36,11 +36,11 @@ func ofTwo(t *testing.T) *agenttest.Node {
 	return n
 }
 
-// isOut waits until the membership is wiped, and checks that the remaining cluster is intact.
-func isOut(n *agenttest.Node) {
+// awaitLeft waits until the node has deleted its membership, and checks that the remaining cluster is intact.
+func awaitLeft(n *agenttest.Node) {
 	n.T.Helper()
-	testutil.Eventually(n.T, "the node is out", func() bool { return n.Agent.Current.Load() == nil })
-	n.Agent.Joining().Lock() // the leave has finished its wipe by now
+	testutil.Eventually(n.T, "the node has left the cluster", func() bool { return n.Agent.Current.Load() == nil })
+	n.Agent.Joining().Lock() // waits until the leave has deleted the node's files
 	defer n.Agent.Joining().Unlock()
 	n.Closed = true
 	d := n.Dump()
@@ -64,55 +64,55 @@ func isOut(n *agenttest.Node) {
 	}
 }
 
-// marked records that n1 is leaving.
-func marked(n *agenttest.Node) {
+// markLeaving marks n1 as leaving in its node record.
+func markLeaving(n *agenttest.Node) {
 	self := model.Node{Name: "n1", ID: 1, Votes: 1, MemberID: "1", Leaving: true}
 	n.Put(model.NodePrefix+"n1", string(state.MustJSON(self)))
 }
 
 func TestLeaveContinuesAfterClientDisconnects(t *testing.T) {
-	n := ofTwo(t)
+	n := newMemberOfTwo(t)
 	ctx, hangUp := context.WithCancel(t.Context())
 	n.Store.OnTxn(func(store.Txn) error { hangUp(); return nil }) // as the first write begins
 	if err := n.Agent.Leave(ctx, ""); !errors.Is(err, context.Canceled) {
 		t.Errorf("the client was answered with %v", err)
 	}
-	isOut(n)
+	awaitLeft(n)
 }
 
-// The next agent completes a leave that crashed after the mark, or after the deletion of the records.
+// A restarted agent completes a leave that crashed after marking the node as leaving, or after deleting its records.
 func TestInterruptedLeaveIsCompleted(t *testing.T) {
 	for name, crash := range map[string]func(*agenttest.Node){
-		"after the mark":              marked,
+		"after the mark":              markLeaving,
 		"after the records' deletion": func(n *agenttest.Node) { n.Delete(model.NodePrefix + "n1") },
 		"and the others have no quorum": func(n *agenttest.Node) {
-			marked(n)
+			markLeaving(n)
 			n.Store.SetQuorate(false)
 			time.AfterFunc(1500*time.Millisecond, func() { n.Store.SetQuorate(true) })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := ofTwo(t)
+			n := newMemberOfTwo(t)
 			crash(n)
 			var wg sync.WaitGroup
 			wg.Go(func() { n.Agent.WatchLeaving(n.Member) })
-			isOut(n)
+			awaitLeft(n)
 			wg.Wait()
 		})
 	}
 }
 
 func TestMemberNotMarkedAsLeavingIsNotRemoved(t *testing.T) {
-	n := ofTwo(t)
+	n := newMemberOfTwo(t)
 	if _, err := n.Member.Membership.CompleteLeave(t.Context()); !errors.Is(err, membership.ErrStays) ||
 		n.Member.MigrationTarget.Leaving.Load() {
 		t.Error(err)
 	}
 }
 
-// HA or a migration moved a guest here between the first check and the mark.
+// HA or a migration moves a guest here after the first check, but before the node is marked as leaving.
 func TestGuestArrivingDuringLeaveCancelsIt(t *testing.T) {
-	n := ofTwo(t)
+	n := newMemberOfTwo(t)
 	first := true
 	n.Store.OnTxn(func(store.Txn) error {
 		if first {
@@ -132,12 +132,12 @@ func TestGuestArrivingDuringLeaveCancelsIt(t *testing.T) {
 }
 
 func TestLastTwoNodesCannotLeaveConcurrently(t *testing.T) {
-	n := ofTwo(t)
+	n := newMemberOfTwo(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Leaving: true})))
 	if err := n.Agent.Leave(t.Context(), ""); !errors.Is(err, model.ErrBusy) {
 		t.Error(err)
 	}
-	// The other node's mark lands between this one's read and its write.
+	// The other node is marked as leaving between this node's read and its write.
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 	first := true
 	n.Store.OnTxn(func(store.Txn) error {
@@ -155,7 +155,7 @@ func TestLastTwoNodesCannotLeaveConcurrently(t *testing.T) {
 }
 
 func TestLeavingOrRemovedNodeRefusesChanges(t *testing.T) {
-	n := ofTwo(t)
+	n := newMemberOfTwo(t)
 	now := time.Now()
 	request := n.JoinRequest(3, now)
 	if n.Member.Backend.ReadOnly() != nil {
@@ -165,7 +165,7 @@ func TestLeavingOrRemovedNodeRefusesChanges(t *testing.T) {
 	if !slices.ContainsFunc(n.Member.Manager.View().Members, isTarget("n1", rev)) {
 		t.Error("HA does not know the node as a target")
 	}
-	marked(n)
+	markLeaving(n)
 	leaving := "n1 is leaving cluster test and cannot accept changes; run `sauh cluster leave` to wait for completion"
 	testutil.WantError(t, n.Member.Backend.ReadOnly(), model.ErrUnavailable, leaving)
 	_, err := n.Member.Membership.Admit(t.Context(), request, now)
@@ -179,7 +179,7 @@ func TestLeavingOrRemovedNodeRefusesChanges(t *testing.T) {
 }
 
 func TestLastNodeDestroysClusterByName(t *testing.T) {
-	n := ofTwo(t)
+	n := newMemberOfTwo(t)
 	end := func(name string) error { return n.Agent.Leave(t.Context(), name) }
 	testutil.WantError(t, end("test"), model.ErrBusy,
 		"cluster test has other nodes (n2); run `sauh cluster leave` on each of them first")
@@ -195,7 +195,7 @@ func TestLastNodeDestroysClusterByName(t *testing.T) {
 	}
 }
 
-// A store that is catching up replays old records first.
+// An etcd member that is catching up replays old records first.
 func TestVoteOfEarlierMembershipDoesNotCount(t *testing.T) {
 	n := agenttest.NewNode(t)
 	old := model.Node{Name: "n1", ID: 1, Votes: 1, MemberID: "of old"}
@@ -227,8 +227,8 @@ func isTarget(name string, liveRevision int64) func(ha.Member) bool {
 
 // A node that was removed while it was off can replay an earlier leave of its own, which must not count as the cause.
 func TestRemovedNodeReportsRemovalRatherThanLeave(t *testing.T) {
-	n := ofTwo(t)
-	marked(n)
+	n := newMemberOfTwo(t)
+	markLeaving(n)
 	n.Store.SetQuorate(false)
 	n.Store.Removed = make(chan struct{})
 	close(n.Store.Removed)
@@ -238,10 +238,10 @@ func TestRemovedNodeReportsRemovalRatherThanLeave(t *testing.T) {
 	}
 }
 
-// ofThree adds the voter n3, which responds while up is set.
-func ofThree(t *testing.T) (n *agenttest.Node, up *atomic.Bool) {
+// newMemberOfThree is newMemberOfTwo with a third voter, n3, which responds while up is set.
+func newMemberOfThree(t *testing.T) (n *agenttest.Node, up *atomic.Bool) {
 	t.Helper()
-	n, up = ofTwo(t), new(atomic.Bool)
+	n, up = newMemberOfTwo(t), new(atomic.Bool)
 	n.Put(model.NodePrefix+"n3", string(state.MustJSON(model.Node{Name: "n3", ID: 3, Votes: 1})))
 	n.Store.MemberList = append(n.Store.MemberList, etcd.Member{ID: "3", Name: "n3"})
 	n.Member.Membership.Responds = func(_ context.Context, node string) bool { return node != "n3" || up.Load() }
@@ -251,7 +251,7 @@ func ofThree(t *testing.T) (n *agenttest.Node, up *atomic.Bool) {
 func TestLeaveIsRefusedIfItWouldBreakQuorum(t *testing.T) {
 	const refusal = "n1 remains a member, because the cluster would lose quorum without it: the votes of other nodes " +
 		"are missing (n3); bring them back online, or remove them with `sauh cluster remove NODE`, then try again"
-	n, up := ofThree(t)
+	n, up := newMemberOfThree(t)
 	stays := func() {
 		t.Helper()
 		testutil.WantError(t, n.Agent.Leave(t.Context(), ""), model.ErrBusy, refusal)
@@ -262,18 +262,18 @@ func TestLeaveIsRefusedIfItWouldBreakQuorum(t *testing.T) {
 	}
 	stays()
 
-	up.Store(true) // and it stops while n1 is being marked
+	up.Store(true) // n3 stops while n1 is being marked as leaving
 	n.Store.OnTxn(func(store.Txn) error { up.Store(false); return nil })
 	stays()
 
 	testutil.Must(t, n.Agent.Remove(t.Context(), "n3"))
 	n.Sync()
 	testutil.Must(t, n.Agent.Leave(t.Context(), ""))
-	isOut(n)
+	awaitLeft(n)
 }
 
 func TestAVoterThatTheQuorumDependsOnIsNotRemoved(t *testing.T) {
-	n, up := ofThree(t)
+	n, up := newMemberOfThree(t)
 	if err := n.Agent.Remove(t.Context(), "n2"); !errors.Is(err, model.ErrBusy) ||
 		!strings.Contains(err.Error(), "missing (n3)") {
 		t.Errorf("while n3 is off: %v", err)
@@ -283,7 +283,7 @@ func TestAVoterThatTheQuorumDependsOnIsNotRemoved(t *testing.T) {
 }
 
 func TestTheStatusCountsAVoterWhoseRecordIsGone(t *testing.T) {
-	n, _ := ofThree(t)
+	n, _ := newMemberOfThree(t)
 	n.Put(model.LivePrefix+"n1", `{"boot_id":"b","epoch":1}`)
 	n.Delete(model.NodePrefix + "n2")
 	st := testutil.Value(n.Agent.Status(t.Context()))(t)
@@ -293,7 +293,7 @@ func TestTheStatusCountsAVoterWhoseRecordIsGone(t *testing.T) {
 }
 
 func TestALeaveThatCannotFinishSaysThatTheNodeMustKeepRunning(t *testing.T) {
-	n, up := ofThree(t)
+	n, up := newMemberOfThree(t)
 	up.Store(true)
 	n.Store.FailRemove(store.ErrNoQuorum)
 	if err := n.Agent.Leave(t.Context(), ""); !errors.Is(err, model.ErrBusy) ||
@@ -302,5 +302,5 @@ func TestALeaveThatCannotFinishSaysThatTheNodeMustKeepRunning(t *testing.T) {
 	}
 	n.Store.FailRemove(nil)
 	testutil.Must(t, n.Store.RemoveMember(t.Context(), "3"))
-	isOut(n)
+	awaitLeft(n)
 }

@@ -108,8 +108,8 @@ func (a *Agent) watchMembership(m *Member) {
 			a.endMembership(m, membership.Removed)
 		}
 	} else if err != nil {
-		// Without its store, the node cannot renew its lease. Exit for a restart; the guard enforces the lease
-		// meanwhile.
+		// Without its etcd store, the node cannot renew its lease. Exit for a restart; meanwhile the guard (the node's
+		// self-fencing daemon) freezes HA-managed guests if the lease expires.
 		a.fail(fmt.Errorf("the configuration store stopped: %w", err))
 	}
 }
@@ -121,7 +121,8 @@ func (a *Agent) endMembership(m *Member, outcome membership.Outcome) {
 		return
 	}
 	m.Liveness.KillAll(context.WithoutCancel(m.Ctx))
-	// if a cluster recovery superseded this node, watchGeneration has already stopped the guests that could run twice
+	// If `sauh cluster recover` has rebuilt the cluster without this node, watchGeneration has already stopped the
+	// guests that could run twice.
 	if outcome == membership.Removed {
 		m.stopOrphans()
 	}

@@ -64,7 +64,7 @@ func TestOverLimitInputGetsShortErrorNamingTheLimit(t *testing.T) {
 }
 
 func TestOversizedRequestsAreRefusedReadablyOverHTTPS(t *testing.T) {
-	address, secure := secured(agenttest.NewNode(t))
+	address, secure := serveTLS(agenttest.NewNode(t))
 	secure.NextProtos = []string{"h2", "http/1.1"}
 	login := func(size int) string {
 		return fmt.Sprintf("POST /api2/json/access/ticket HTTP/1.1\r\nContent-Length: %d\r\n", size)

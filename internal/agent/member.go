@@ -118,7 +118,8 @@ type base struct {
 	ManagerWake chan struct{} // wakes the HA manager after a change of the quorum or the lease
 }
 
-// nodeLayer follows the store and holds this node's lease.
+// nodeLayer follows the store (the cluster's etcd) and holds this node's lease, its time-limited permission to run
+// HA-managed guests.
 type nodeLayer struct {
 	base
 	Cache    *storecache.Cache
@@ -274,8 +275,8 @@ func NewMember(id Identity, log *slog.Logger) *Member {
 	return m
 }
 
-// firstEpoch returns the revision at which the node's record was created. It exceeds the epochs of every earlier member
-// with this name.
+// firstEpoch returns the node's initial epoch, the counter that rises each time it is fenced. This is the revision at
+// which the node's record was created, so it exceeds the epochs of every earlier member with this name.
 func (l *nodeLayer) firstEpoch() uint64 {
 	kv, _ := l.Cache.Snapshot().Get(model.NodePrefix + l.Name)
 	return uint64(kv.CreateRevision)
@@ -456,7 +457,7 @@ func (a *Agent) startWork(m *Member) {
 	}).Runner(m.Ctx))
 	m.MountConfig(a)
 	m.Heartbeats.Start(m.Ctx, a.BootID, a.Opts.Paths.State, m.addresses)
-	m.Routines.Go(func() { m.Notifications.Run(m.Ctx) }) // after the heartbeats, which load the stored alarms
+	m.Routines.Go(func() { m.Notifications.Run(m.Ctx) }) // after the heartbeat service, which loads the stored alarms
 	m.Routines.Go(func() { m.BackupJobs.Run(m.Ctx) })
 	m.Routines.Go(func() { m.RealmSync.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Sessions.Run(m.Ctx, m.Accounts.AccessDB) })

@@ -18,7 +18,7 @@ import (
 )
 
 // moveTo changes the node's address through another node, and restarts the agent as agent.Run does.
-func (n *certNode) moveTo(address string, through *certNode) model.Node {
+func (n *loopbackNode) moveTo(address string, through *loopbackNode) model.Node {
 	name := n.member().Name
 	testutil.Value(through.ChangeAddresses(n.t.Context(), name, api.AddressChange{Mgmt: address}))(n.t)
 	n.stop = func() {}
@@ -40,7 +40,7 @@ func (n *certNode) moveTo(address string, through *certNode) model.Node {
 	return record
 }
 
-func (n *certNode) hasMemberFor(record model.Node) bool {
+func (n *loopbackNode) hasMemberFor(record model.Node) bool {
 	members := testutil.Value(n.member().Store.Members(n.t.Context()))(n.t)
 	return slices.ContainsFunc(members, func(m etcd.Member) bool {
 		return m.Name == record.Name && !m.Learner && slices.Equal(m.PeerURLs, membership.PeerURLs(record))
@@ -49,10 +49,10 @@ func (n *certNode) hasMemberFor(record model.Node) bool {
 
 func TestAWitnessChangesItsAddress(t *testing.T) {
 	testutil.Slow(t, "restarts a voter")
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
-	n1, witness := newCertNode(t, 1), newCertNode(t, 2)
+	n1, witness := newLoopbackNode(t, 1), newLoopbackNode(t, 2)
 	n1.create()
 	testutil.Must(t, witness.agent.JoinAsWitness(t.Context(), testutil.Value(n1.agent.Key(t.Context(), 0))(t).Key, ""))
 	testutil.Must(t, witness.member().ReleaseLocalhost())
@@ -63,12 +63,13 @@ func TestAWitnessChangesItsAddress(t *testing.T) {
 
 func TestANodeWithoutAVoteChangesItsAddressAndThenTakesAVote(t *testing.T) {
 	testutil.Slow(t, "restarts an agent and adds a voter")
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
-	n1, n2 := newCertNode(t, 1), newCertNode(t, 2)
+	n1, n2 := newLoopbackNode(t, 1), newLoopbackNode(t, 2)
 	n1.create()
-	// n2 is the sixth node. n1 has no guard and is offline, and no node takes a vote while a voter is offline.
+	// n2 is the sixth node, and so has no vote. n1 counts as offline, because a node without a guard (the self-fencing
+	// daemon) does not renew its lease. No node takes a vote while a voter is offline.
 	put := func(key string, v any) { agenttest.PutKey(t, n1.member().Store, key, string(state.MustJSON(v))) }
 	for i, name := range []string{"f1", "f2", "f3", "f4"} {
 		put(model.NodePrefix+name, model.Node{

@@ -37,8 +37,8 @@ func (a *Agent) forRecovery(m *Member) *recovery.Member {
 	}
 }
 
-// replaceMember implements recovery.Deps.Replace. It stops the running or starting Member, and starts a new one on the
-// recovered store p.
+// replaceMember implements recovery.Deps.Replace for `sauh cluster recover` and `sauh cluster restore`. It stops the
+// running or starting Member, and starts a new one on the rebuilt etcd store that p describes.
 func (a *Agent) replaceMember(ctx context.Context, old *recovery.Member, p *recovery.Pending, logf guest.Logf) error {
 	stopped := false
 	if old == nil {
@@ -100,7 +100,8 @@ func (a *Agent) openRecorded(ctx context.Context, ms *nodeconfig.Membership) (m 
 }
 
 // runRecovery takes periodic snapshots of the configuration, and watches for a later generation of the cluster, until
-// the member is closed. Each `sauh cluster recover` or `sauh cluster restore` begins a new generation.
+// the member is closed. A generation is the cluster with one particular etcd store; each `sauh cluster recover` or
+// `sauh cluster restore` begins a new one.
 func (a *Agent) runRecovery(m *Member) {
 	m.Routines.Go(func() { m.Generation.Run(m.Ctx) })
 	m.Routines.Go(func() { a.forRecovery(m).KeepSnapshots(m.Ctx) })

@@ -30,7 +30,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// machine is a whole agent, without a guard, that can be stopped and started.
+// machine is a complete agent that can be stopped and started. It has no guard (the node's self-fencing daemon).
 type machine struct {
 	*client.Client
 	t     *testing.T
@@ -43,7 +43,7 @@ func newMachine(t *testing.T, number int) *machine {
 	m := &machine{t: t, opts: agenttest.NewAgentAt(t).Opts}
 	m.opts.Log = slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelError})).With("node",
 		number)
-	// The lease only sets how long a recovery watches, and how often nodes poll.
+	// Here, the lease timing only sets how long a recovery watches for the lost nodes, and how often nodes poll.
 	m.opts.Lease = lease.Params{
 		Lease: time.Second, Renew: 100 * time.Millisecond, Watchdog: 300 * time.Millisecond,
 		FreezeMargin: 100 * time.Millisecond, InFlight: 100 * time.Millisecond, ClockErrorPPM: 1000,
@@ -65,8 +65,8 @@ func (m *machine) start() {
 	testutil.Eventually(m.t, "the agent responds", func() bool { _, err := m.Version(ctx); return err == nil })
 }
 
-// awaitMember also frees the port on 127.0.0.1 for the next member.
-func (m *machine) awaitMember(quorate bool) {
+// awaitMembership waits until the agent runs as a cluster member, and frees its port on 127.0.0.1 for the next agent.
+func (m *machine) awaitMembership(quorate bool) {
 	m.t.Helper()
 	testutil.Eventually(m.t, fmt.Sprint("the node is a member, and quorate is ", quorate), func() bool {
 		st, err := m.ClusterStatus(m.t.Context())
@@ -79,7 +79,7 @@ func (m *machine) join(member *machine) {
 	m.t.Helper()
 	key := testutil.Value(member.ClusterKey(m.t.Context(), time.Hour))(m.t)
 	testutil.Must(m.t, m.Join(m.t.Context(), key.Key, ""))
-	m.awaitMember(true)
+	m.awaitMembership(true)
 }
 
 func (m *machine) setNotes(text string) {
@@ -101,7 +101,7 @@ func (m *machine) wantNotes(text string) {
 func newCluster(t *testing.T, size int) []*machine {
 	nodes := []*machine{newMachine(t, 1)}
 	testutil.Must(t, nodes[0].CreateCluster(t.Context(), api.CreateClusterRequest{Name: "test"}))
-	nodes[0].awaitMember(true)
+	nodes[0].awaitMembership(true)
 	for number := 2; number <= size; number++ {
 		nodes = append(nodes, newMachine(t, number))
 		nodes[number-1].join(nodes[0])
@@ -111,7 +111,7 @@ func newCluster(t *testing.T, size int) []*machine {
 }
 
 func TestARecoveredNodeHasQuorumAndALostNodeJoinsAgain(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	ctx, nodes := t.Context(), newCluster(t, 2)
@@ -130,7 +130,7 @@ func TestARecoveredNodeHasQuorumAndALostNodeJoinsAgain(t *testing.T) {
 		t.Fatal("n1 refuses the certificate of a member")
 	}
 	n2.stop()
-	n1.awaitMember(false)
+	n1.awaitMembership(false)
 	if _, err := n1.Recover(ctx, "other", nil); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("a recovery with another cluster's name: %v", err)
 	}
@@ -140,7 +140,7 @@ func TestARecoveredNodeHasQuorumAndALostNodeJoinsAgain(t *testing.T) {
 		return upid != ""
 	})
 	testutil.Must(t, n1.agent.Tasks.Wait(ctx, upid))
-	n1.awaitMember(true)
+	n1.awaitMembership(true)
 	n1.wantNotes("before")
 	if _, err := os.Stat(recovery.OldStore(n1.opts.Paths)); err != nil || accepted() {
 		t.Errorf("the old store is missing (%v), or the lost node's certificate still works", err)
@@ -155,7 +155,7 @@ func TestARecoveredNodeHasQuorumAndALostNodeJoinsAgain(t *testing.T) {
 		t.Errorf("n2 has not kept its configuration: %v", err)
 	}
 	n2.join(n1)
-	n2.wantNotes("before") // which is not in the new store's log
+	n2.wantNotes("before") // this change is not in the new etcd's log
 	n2.setNotes("after")
 	n1.wantNotes("after")
 	if st := testutil.Value(n2.ClusterStatus(ctx))(t); st.ExpectedVotes != 2 || st.Nodes[1].ID != 2 ||
@@ -165,7 +165,7 @@ func TestARecoveredNodeHasQuorumAndALostNodeJoinsAgain(t *testing.T) {
 }
 
 func TestInterruptedClusterRecoveryIsAtomic(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	ctx, nodes := t.Context(), newCluster(t, 2)
@@ -196,7 +196,7 @@ func TestInterruptedClusterRecoveryIsAtomic(t *testing.T) {
 			testutil.Must(t, step())
 		}
 		n1.start()
-		n1.awaitMember(c.steps > 0)
+		n1.awaitMembership(c.steps > 0)
 		n1.wantNotes("before")
 		if left, err := recovery.Committed(paths); left != nil || err != nil {
 			t.Errorf("the journal remains: %v", err)
@@ -208,7 +208,7 @@ func TestInterruptedClusterRecoveryIsAtomic(t *testing.T) {
 }
 
 func TestANodeWithoutAnyConfigurationIsRestored(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	ctx, n1 := t.Context(), newCluster(t, 1)[0]
@@ -226,9 +226,9 @@ func TestANodeWithoutAnyConfigurationIsRestored(t *testing.T) {
 	n1.stop()
 	testutil.Must(t, os.RemoveAll(n1.opts.Paths.StoreData()))
 	n1.start()
-	n1.awaitMember(false) // from its snapshot
+	n1.awaitMembership(false) // it starts from its configuration snapshot
 	testutil.Value(n1.Restore(ctx, api.RestoreRequest{}, backup))(t)
-	n1.awaitMember(true)
+	n1.awaitMembership(true)
 
 	n1.stop()
 	testutil.Must(t,
@@ -238,7 +238,7 @@ func TestANodeWithoutAnyConfigurationIsRestored(t *testing.T) {
 		_, err := n1.Restore(ctx, api.RestoreRequest{}, backup)
 		return err == nil
 	})
-	n1.awaitMember(true)
+	n1.awaitMembership(true)
 	n1.wantNotes("before")
 	n1.setNotes("after")
 }
@@ -254,11 +254,11 @@ func (m *machine) get(key string) string {
 }
 
 func TestClusterRestoreDoesNotRedoRollbackOrDeleteClone(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	ctx, n1 := t.Context(), newCluster(t, 1)[0]
-	// On a node that does not run, so that nothing acts on the locks during the test.
+	// The guests belong to a node that is not running, so that nothing acts on their locks during the test.
 	rolledBack, cloned := model.GuestConfigKey("n9", 100), model.GuestConfigKey("n9", 101)
 	n1.put(rolledBack, "lock: rollback\nparent: old\n\n[old]\nmemory: 64\n")
 	n1.put(cloned, "lock: clone\nsnapstate: prepare\nvirtio0: local:101/vm-101-disk-0.raw\n")
@@ -274,7 +274,7 @@ func TestClusterRestoreDoesNotRedoRollbackOrDeleteClone(t *testing.T) {
 
 	n2 := newMachine(t, 2)
 	plan := testutil.Value(n2.Restore(ctx, api.RestoreRequest{NodeName: "n1"}, backup))(t)
-	n2.awaitMember(true)
+	n2.awaitMembership(true)
 	for key, want := range map[string]string{
 		rolledBack: "guest 100 was being rolled back", cloned: "sauh vm unlock 101",
 	} {
@@ -298,18 +298,18 @@ func TestOnlyASurvivorWithoutNewerChangesKeepsItsSharedGuests(t *testing.T) {
 		want     []string
 	}{"current backup": {false, []string{"n2"}}, "outdated backup": {true, nil}} {
 		t.Run(name, func(t *testing.T) {
-			if !isolated(t) {
+			if !inOwnNamespaces(t) {
 				return
 			}
 			ctx, nodes := t.Context(), newCluster(t, 2)
 			backup := testutil.Value(nodes[0].Backup(ctx, ""))(t).Data
 			if c.outdated {
-				nodes[0].setNotes("after") // which stands for a migration to n2
+				nodes[0].setNotes("after") // this change stands for a migration to n2
 				nodes[1].wantNotes("after")
 			}
 			survivor := testutil.Value(nodes[1].agent.Member())(t).Generation
 			nodes[0].stop()
-			nodes[1].awaitMember(false)
+			nodes[1].awaitMembership(false)
 
 			fresh := newMachine(t, 1)
 			plan := testutil.Value(fresh.Restore(ctx, api.RestoreRequest{Survivors: []string{"n2"}}, backup))(t)
@@ -323,7 +323,7 @@ func TestOnlyASurvivorWithoutNewerChangesKeepsItsSharedGuests(t *testing.T) {
 }
 
 func TestRestoreWorksWhenClusterRecoveryIsImpossible(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	ctx, nodes := t.Context(), newCluster(t, 2)
@@ -332,7 +332,7 @@ func TestRestoreWorksWhenClusterRecoveryIsImpossible(t *testing.T) {
 	n1.put(state.CAKeyKey, "damaged")
 	testutil.Eventually(t, "n1 sees the change", func() bool { return n1.get(state.CAKeyKey) == "damaged" })
 	nodes[1].stop()
-	n1.awaitMember(false)
+	n1.awaitMembership(false)
 	if _, err := n1.Recover(ctx, "test", nil); err == nil || !strings.Contains(err.Error(), "sauh cluster restore") {
 		t.Fatalf("a recovery without the CA's key: %v", err)
 	}
@@ -340,5 +340,5 @@ func TestRestoreWorksWhenClusterRecoveryIsImpossible(t *testing.T) {
 		_, err := n1.Restore(ctx, api.RestoreRequest{}, backup)
 		return err == nil
 	})
-	n1.awaitMember(true)
+	n1.awaitMembership(true)
 }

@@ -20,7 +20,7 @@ import (
 )
 
 func TestAGuestFailsOverFromAnOnlineNodeThatLacksItsDisk(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	ctx, nodes := t.Context(), newCluster(t, 2)
@@ -30,7 +30,8 @@ func TestAGuestFailsOverFromAnOnlineNodeThatLacksItsDisk(t *testing.T) {
 	n1.put(state.StorageCfgKey, "dir: loc\n\tpath "+t.TempDir()+"\n\tcontent images\n")
 	n1.put(model.GuestConfigKey("n2", 104), conf)
 	m1 := testutil.Value(n1.agent.Member())(t)
-	m1.Failovers.Liveness = agenttest.AllOnline{} // the test runs no guard process, so no lease is renewed
+	// no lease is renewed, because the test runs no guard (self-fencing daemon)
+	m1.Failovers.Liveness = agenttest.AllOnline{}
 	testutil.Eventually(t, "both nodes see the guest", func() bool {
 		return n1.get(model.GuestConfigKey("n2", 104)) == conf && n2.get(model.GuestConfigKey("n2", 104)) == conf
 	})
@@ -46,14 +47,14 @@ func TestAGuestFailsOverFromAnOnlineNodeThatLacksItsDisk(t *testing.T) {
 }
 
 func TestANodeWithAnOldSnapshotRecommendsARecoveryThatWorks(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	ctx, nodes := t.Context(), newCluster(t, 2)
 	n1, n2 := nodes[0], nodes[1]
 	old := testutil.Value(dump.Read(strings.NewReader(string(testutil.Value(n1.Backup(ctx, ""))(t).Data))))(t)
 	n3 := newMachine(t, 3)
-	n3.join(n1) // which changes no configuration file
+	n3.join(n1) // a join changes no configuration file
 	snapshots := recovery.SnapshotsIn(n1.opts.Paths)
 	testutil.Eventually(t, "the snapshot of n1 has n3", func() bool {
 		d, _ := snapshots.Newest(old.UUID)
@@ -61,12 +62,12 @@ func TestANodeWithAnOldSnapshotRecommendsARecoveryThatWorks(t *testing.T) {
 	})
 	n1.stop()
 	n3.stop()
-	n2.awaitMember(false)
+	n2.awaitMembership(false)
 	testutil.Must(t, errors.Join(os.RemoveAll(string(snapshots)), snapshots.Save(old)))
 	for _, n := range []*machine{n1, n3} {
 		testutil.Must(t, errors.Join(os.RemoveAll(n.opts.Paths.StoreData()), os.RemoveAll(n.opts.Paths.Nodes())))
 		n.start()
-		n.awaitMember(false)
+		n.awaitMembership(false)
 	}
 	for _, survivors := range [][]string{nil, {"n2", "n3"}} {
 		plan := testutil.Value(n1.PlanRecovery(ctx, survivors))(t)
@@ -84,7 +85,7 @@ func TestANodeWithAnOldSnapshotRecommendsARecoveryThatWorks(t *testing.T) {
 }
 
 func TestNodeLeavesOldClusterAfterRestoreAndMustRejoin(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	ctx, nodes := t.Context(), newCluster(t, 2)
@@ -93,7 +94,7 @@ func TestNodeLeavesOldClusterAfterRestoreAndMustRejoin(t *testing.T) {
 	// The cleanup of an interrupted migration holds this lock while it waits for quorum.
 	defer testutil.Value(old.Tasks.Locks.TryLock(104, guest.LockInterrupted))(t)()
 	nodes[0].stop()
-	n2.awaitMember(false)
+	n2.awaitMembership(false)
 
 	n1 := newMachine(t, 1)
 	_, err := n1.Restore(ctx, api.RestoreRequest{NodeName: "n9"}, backup)
@@ -101,7 +102,7 @@ func TestNodeLeavesOldClusterAfterRestoreAndMustRejoin(t *testing.T) {
 		t.Errorf("a restore under an unknown name: %v", err)
 	}
 	testutil.Value(n1.Restore(ctx, api.RestoreRequest{Survivors: []string{"n2"}}, backup))(t)
-	n1.awaitMember(true)
+	n1.awaitMembership(true)
 	testutil.Eventually(t, "n2 leaves the old cluster", func() bool {
 		_, err = n2.ClusterStatus(ctx)
 		return err != nil && strings.Contains(err.Error(), "must join again")

@@ -16,7 +16,7 @@ import (
 
 func TestABackupForAnUnencryptedStorageHasNoSecretsAndIsRestored(t *testing.T) {
 	testutil.Slow(t, "waits for the leases of the lost cluster")
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	ctx, n1 := t.Context(), newCluster(t, 1)[0]
@@ -42,7 +42,7 @@ func TestABackupForAnUnencryptedStorageHasNoSecretsAndIsRestored(t *testing.T) {
 	n1.stop()
 
 	plan := testutil.Value(fresh.Restore(ctx, request, plain))(t)
-	fresh.awaitMember(true)
+	fresh.awaitMembership(true)
 	fresh.wantNotes("before")
 	if fresh.get(state.CACertKey) == formerCA ||
 		!strings.Contains(strings.Join(plan.Warnings, "\n"), "has no secrets") {

@@ -130,7 +130,8 @@ const (
 	bannerInterval     = 10 * time.Second
 )
 
-// startSetup serves the web UI whenever the node has no cluster, and keeps the console's banner current, until end.
+// startSetup serves the web UI whenever the node has no cluster, and keeps the console's banner current, until end is
+// called.
 func (a *Agent) startSetup(ctx context.Context) (end func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup

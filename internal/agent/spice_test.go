@@ -123,7 +123,7 @@ func TestRemoteViewerShowsASPICEDisplayThroughTheAPIPort(t *testing.T) {
 	for _, vga := range []string{"qxl", "virtio"} {
 		t.Run(vga, func(t *testing.T) {
 			n := agenttest.NewNode(t)
-			address, _ := secured(n)
+			address, _ := serveTLS(n)
 			vm := n.BootVM("memory: 32\nkvm: 0\nvga: " + vga + "\n")
 			screen := newDesktop(t)
 			_, stop := screen.open(t, connectionFile(t, n, address))
@@ -141,7 +141,7 @@ func TestRemoteViewerShowsASPICEDisplayThroughTheAPIPort(t *testing.T) {
 }
 
 func TestTheAPIPortTakesOnlySPICETicketsWithoutTLS(t *testing.T) {
-	address, _ := secured(agenttest.NewNode(t))
+	address, _ := serveTLS(agenttest.NewNode(t))
 	const login = "GET /api2/json/access/domains HTTP/1.1\r\nHost: n1\r\n\r\n"
 	for request, want := range map[string]string{
 		"CONNECT " + address + " HTTP/1.1\r\nHost: n1\r\n\r\n" +

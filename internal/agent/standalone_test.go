@@ -97,7 +97,7 @@ func (r runningAgent) awaitBanner(t *testing.T, address, cluster string) (finger
 }
 
 func TestANodeWithoutAClusterServesOnlyItsSetupToRoot(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	setRootPassword(t, "root|joe")
@@ -157,7 +157,7 @@ func TestANodeWithoutAClusterServesOnlyItsSetupToRoot(t *testing.T) {
 }
 
 func TestAPIPortIsHandedOverWhenMembershipChanges(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	setRootPassword(t, "root")
@@ -217,7 +217,7 @@ func TestAPIPortIsHandedOverWhenMembershipChanges(t *testing.T) {
 }
 
 func TestStartingMemberDoesNotServeSetupAPI(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	a := agenttest.NewAgentAt(t)
@@ -232,7 +232,7 @@ func TestStartingMemberDoesNotServeSetupAPI(t *testing.T) {
 }
 
 func TestTheBannerOffersTheWebUIOnlyWhereItCanWork(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	a := agenttest.NewAgentAt(t)
@@ -259,14 +259,14 @@ func TestTheBannerOffersTheWebUIOnlyWhereItCanWork(t *testing.T) {
 	}
 }
 
-// A starting agent once took the cluster that had just been created through its socket for one to resume, and exited
-// because the store's port was in use.
+// A starting agent must not mistake a cluster that was just created through its socket for one to resume. It would
+// exit, because etcd's port is in use.
 func TestAClusterCanBeCreatedWhileTheAgentIsStarting(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
-	// The agent's first call of QEMU is slow, as after a boot. It lasts until a cluster has been created, if one can
-	// be.
+	// The agent's first call of QEMU is slow, as after a boot. It blocks until a cluster has been created, if that is
+	// possible.
 	bin, opts := t.TempDir(), agenttest.NewAgentAt(t).Opts
 	const program = `#!/bin/sh
 mkdir "$0.called" 2>/dev/null && for i in $(seq 20); do [ -e %s ] || sleep 0.1; done

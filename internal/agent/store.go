@@ -21,8 +21,8 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-// openStore starts this node's store: an embedded etcd member if the node has a vote, and a client of the voters
-// otherwise.
+// openStore starts this node's access to the configuration store: an embedded etcd member if the node has a vote, and a
+// client of the voting nodes otherwise.
 func (m *Member) openStore(
 	ctx context.Context, p nodeconfig.Paths, ms *nodeconfig.Membership, timings lease.Params, quotaMiB int64,
 ) (err error) {

@@ -32,9 +32,9 @@ func TestLeaderDeletesStoreKeysOfFormerNodes(t *testing.T) {
 	want := n.Dump()
 
 	n.Store.MemberList = append(n.Store.MemberList,
-		// of a join that never finished
+		// left by a join that never finished
 		etcd.Member{ID: "3", PeerURLs: []string{"https://10.0.1.3:2380"}, Learner: true},
-		etcd.Member{ID: "4", Name: "n4"}, // of a node that left while its disk was full
+		etcd.Member{ID: "4", Name: "n4"}, // left by a node whose disk was full when it left the cluster
 	)
 	putState("n4")
 	ctx, cancel := context.WithCancel(t.Context())

@@ -21,11 +21,12 @@ import (
 
 func (m *machine) member() *agent.Member { return testutil.Value(m.agent.Member())(m.t) }
 
-// stopAsFirstRelease stops all agents, and leaves their records as Sauh 0.1.0a stored them: with level 2 and no key.
+// stopAsFirstRelease stops all agents, and leaves their node records as Sauh 0.1.0a stored them: with feature level
+// (protocol version) 2 and no public key.
 func stopAsFirstRelease(t *testing.T, nodes []*machine) {
 	ctx, st := t.Context(), nodes[0].member().Store
 	for _, n := range nodes {
-		n.wantNotes("before") // it knows all members
+		n.wantNotes("before") // so the node knows all members
 	}
 	for _, n := range nodes {
 		n.member().Cancel() // the store keeps running, but nothing rewrites the record
@@ -58,8 +59,9 @@ func stopAsFirstRelease(t *testing.T, nodes []*machine) {
 	}
 }
 
-// wantWait waits until the node refuses changes because of exactly these nodes, and checks that it has started no work.
-func (m *machine) wantWait(names string) {
+// wantUpgradeWait waits until the node refuses changes because exactly these nodes have not been upgraded, and checks
+// that it has started no background work.
+func (m *machine) wantUpgradeWait(names string) {
 	m.t.Helper()
 	testutil.Eventually(m.t, "changes are refused because of "+names, func() bool {
 		_, err := m.Call(m.t.Context(), http.MethodPut, "/cluster/options", url.Values{"description": {"too early"}})
@@ -71,19 +73,19 @@ func (m *machine) wantWait(names string) {
 }
 
 func TestUpgradedClusterWaitsUntilAllNodesHaveStarted(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	nodes := newCluster(t, 3)
 	stopAsFirstRelease(t, nodes)
 	n1, n2, n3 := nodes[0], nodes[1], nodes[2]
 	n1.start()
-	n1.awaitMember(false)
-	n1.wantWait("n2, n3")
+	n1.awaitMembership(false)
+	n1.wantUpgradeWait("n2, n3")
 	n2.start()
-	n2.awaitMember(true)
-	n1.wantWait("n3")
-	n2.wantWait("n3")
+	n2.awaitMembership(true)
+	n1.wantUpgradeWait("n3")
+	n2.wantUpgradeWait("n3")
 	if !slices.ContainsFunc(n1.member().Backend.Doctor.Examine(t.Context()).Issues, func(c doctor.Issue) bool {
 		return c.Code == doctor.VersionsDiffer && strings.Contains(c.Text, "n3 last ran")
 	}) {
@@ -91,7 +93,7 @@ func TestUpgradedClusterWaitsUntilAllNodesHaveStarted(t *testing.T) {
 	}
 
 	n3.start()
-	n3.awaitMember(true)
+	n3.awaitMembership(true)
 	for _, n := range nodes {
 		n.setNotes("after")
 		if n.member().Heartbeats.Sender() == nil {
@@ -106,21 +108,21 @@ func TestUpgradedClusterWaitsUntilAllNodesHaveStarted(t *testing.T) {
 }
 
 func TestANodeThatWaitsForAnUpgradeCanRecoverTheCluster(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	nodes := newCluster(t, 2)
 	stopAsFirstRelease(t, nodes)
 	n1 := nodes[0]
 	n1.start()
-	n1.awaitMember(false)
-	n1.wantWait("n2")
+	n1.awaitMembership(false)
+	n1.wantUpgradeWait("n2")
 	testutil.Must(t, n1.agent.Tasks.Wait(t.Context(), testutil.Value(n1.Recover(t.Context(), "test", nil))(t)))
 	n1.setNotes("after")
 }
 
 func TestJoiningNodeRequiresAtLeastThePreviousRelease(t *testing.T) {
-	if !isolated(t) {
+	if !inOwnNamespaces(t) {
 		return
 	}
 	n1, n2 := newCluster(t, 1)[0], newMachine(t, 2)
@@ -133,7 +135,7 @@ func TestJoiningNodeRequiresAtLeastThePreviousRelease(t *testing.T) {
 	if err := n2.Join(t.Context(), key.Key, ""); !strings.Contains(fmt.Sprint(err), "joined cluster test, but") {
 		t.Errorf("the join reports %v", err)
 	}
-	n2.wantWait("n9")
+	n2.wantUpgradeWait("n9")
 	setLevel(ha.MinLevel)
 	n2.setNotes("after")
 }

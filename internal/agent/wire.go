@@ -50,7 +50,7 @@ import (
 	"sauh.dev/sauh/internal/host/vnet"
 )
 
-// Wire creates all components on an open store. Nothing runs yet.
+// Wire creates all components on an open store (the cluster's etcd). Nothing runs yet.
 //
 // Each step is a method of the layer whose components it creates, and reaches that layer and the lower ones through its
 // receiver. A step that also needs a higher layer receives the Member as the parameter up. The steps alternate between
@@ -170,7 +170,7 @@ func (l *protocolLayer) wireDiskOps(up *Member, a *Agent) {
 	}
 }
 
-// wireState creates the roster, the peer client, the storages, snippets, quotas and sessions.
+// wireState creates the member list, the peer client, the storages, snippets, quotas and sessions.
 func (l *clusterLayer) wireState(up *Member, a *Agent, timings lease.Params) {
 	l.Roster, l.Guests = state.Roster{Cache: l.Cache}, state.Guests{Node: l.Name, Cache: l.Cache}
 	l.Peers = peer.New(peer.Deps{Node: l.Name, Log: l.Log, Cache: l.Cache, Roster: l.Roster, TLS: l.client})

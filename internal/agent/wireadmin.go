@@ -250,9 +250,9 @@ func (l *adminLayer) wireReplicaSetup() {
 	})
 }
 
-// admitDisk checks, before a disk is added to a running guest, that no other generation of the cluster (see package
-// recovery) uses its storage. Starting a guest makes the same check. Here the wait is short, because the guest is
-// locked meanwhile.
+// admitDisk checks, before a disk is added to a running guest, that no other generation of the cluster uses its
+// storage. Each disaster recovery starts a new generation, while nodes of the old one may still run; see package
+// recovery. Starting a guest makes the same check. Here the wait is short, because the guest is locked meanwhile.
 func (l *adminLayer) admitDisk(ctx context.Context, conf *pveconf.Guest, set storages.Set) error {
 	ctx, cancel := context.WithTimeout(ctx, l.Storages.Timeout())
 	defer cancel()

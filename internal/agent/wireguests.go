@@ -68,7 +68,7 @@ func (l *guestLayer) wireHooks(a *Agent) {
 }
 
 // wireProcesses creates the process table, and the components that manage guests' memory, volumes and registration with
-// the guard.
+// the guard (the node's self-fencing daemon).
 func (l *guestLayer) wireProcesses(up *Member, a *Agent, runtimes []guest.Runtime) {
 	paths := a.Opts.Paths
 	l.Processes = guest.NewTable(guest.TableDeps{

@@ -84,7 +84,8 @@ func (l *haLayer) wireNodeStatus(up *Member, a *Agent, timings lease.Params) {
 	}
 }
 
-// wireHAControl creates the HA manager, the start checker and the HA worker.
+// wireHAControl creates the HA manager, which decides where guests run; the start checker, which tests whether this
+// node could start other nodes' guests; and the HA worker, which starts and stops this node's guests.
 func (l *haLayer) wireHAControl(a *Agent, timings lease.Params) {
 	ruleCache, params := new(state.RuleCache), hacontrol.Params(timings)
 	l.Manager = hacontrol.NewManager(hacontrol.ManagerDeps{

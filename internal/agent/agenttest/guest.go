@@ -155,7 +155,7 @@ func (n *Node) Edit(e api.GuestEdit) error {
 	return err
 }
 
-// BootVM starts guest 100 in a real QEMU, with a guard.
+// BootVM starts guest 100 in a real QEMU, with a guard (the node's self-fencing daemon).
 func (n *Node) BootVM(conf string) *qemuvm.VM {
 	n.T.Helper()
 	n.RealGuard()
@@ -169,7 +169,7 @@ func (n *Node) BootVM(conf string) *qemuvm.VM {
 
 // FakeVM runs guest 100 as an idle process with a fake QMP monitor. The process exits on quit and, if obeys is set,
 // when its power button is pressed.
-func (n *Node) FakeVM(obeys bool, disks ...qemu.Disk) *qmptest.QEMU {
+func (n *Node) FakeVM(honorsPowerButton bool, disks ...qemu.Disk) *qmptest.QEMU {
 	n.T.Helper()
 	checker := qmptest.NewCluster()
 	n.T.Cleanup(checker.Close)
@@ -183,7 +183,7 @@ func (n *Node) FakeVM(obeys bool, disks ...qemu.Disk) *qmptest.QEMU {
 		return nil, nil
 	}
 	q.Handle("quit", end)
-	if obeys {
+	if honorsPowerButton {
 		q.Handle("system_powerdown", end)
 	}
 	return q

@@ -54,7 +54,7 @@ func NewAPINode(t *testing.T, managed ...model.VMID) *Node {
 
 const N2UUID = "11111111-2222-4333-8444-555555555555"
 
-// Machine is n2 as its BMC controls it.
+// Machine is the fake hardware of n2, which its BMC controls.
 type Machine struct {
 	Off        atomic.Bool
 	PowerOffs  atomic.Int32

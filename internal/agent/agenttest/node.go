@@ -36,7 +36,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// Store is an in-memory store with a member list and hooks for fault injection.
+// Store is an in-memory replacement for etcd, with a member list and hooks for fault injection.
 type Store struct {
 	*mem.Store
 
@@ -77,7 +77,8 @@ func (s *Store) Txn(ctx context.Context, t store.Txn) (int64, error) {
 	return s.Store.Txn(ctx, t)
 }
 
-// OnTxn calls f before each transaction, except those that only hold or release storages.
+// OnTxn calls f before each transaction, except those that only record which storages are in use
+// (storages.Service.Hold).
 func (s *Store) OnTxn(f func(store.Txn) error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -262,7 +263,7 @@ func (n *Node) Bootstrap(st membership.Store) {
 	n.StartCache()
 }
 
-// HoldLease puts n.Lease between the node's components and its lease.
+// HoldLease makes the node's components read the lease through n.Lease, so that a test can override it.
 func (n *Node) HoldLease() {
 	m := n.Member
 	n.Lease = &HeldLease{Real: m.Liveness}
@@ -313,7 +314,7 @@ func PutKey(t testing.TB, st store.Store, key, value string) int64 {
 	txn := store.Txn{
 		If: []store.Cond{{Key: key, Revision: kv.ModRevision}}, Then: []store.Op{store.Put(key, []byte(value))},
 	}
-	// or it would be a stray file
+	// without this record, the file would not count as a container's
 	if node, id, ok := model.ParseGuestConfigKey(key); ok && model.KindOfKey(key) == model.CT {
 		number := model.VMIDPrefix + id.String()
 		if _, err := st.Get(t.Context(), number, store.Linearizable); errors.Is(err, store.ErrNotFound) {
@@ -384,7 +385,8 @@ func (n *Node) Storage(name, more string) (dir string) {
 	return dir
 }
 
-// SetEpoch gives the node a lease of epoch that lasts for the test.
+// SetEpoch gives the node a lease that lasts for the test, in the given epoch (the counter that rises each time a node
+// is fenced).
 func (n *Node) SetEpoch(epoch uint64) {
 	*n.Lease = HeldLease{epoch: epoch, held: true, Real: n.Member.Liveness}
 }
@@ -424,7 +426,7 @@ func (n *Node) FakeCgroup(id, name, text string) string {
 	return filepath.Join(dir, name)
 }
 
-// GuardCall is a request to the guard.
+// GuardCall is a request to the guard, the daemon that freezes HA-managed guests when the node's lease expires.
 type GuardCall struct {
 	Op         string       `json:"op"`
 	Epoch      uint64       `json:"epoch"`
@@ -504,7 +506,7 @@ func (g *fakeGuard) SetHandler(f func(GuardCall) error) {
 	g.respond = f
 }
 
-// SetGroups sets the groups in the guard's status.
+// SetGroups sets the groups, that is, the cgroups of HA-managed guests, in the guard's status.
 func (g *fakeGuard) SetGroups(groups ...lease.GroupStatus) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -50,7 +50,8 @@ func (d *eventLog) Take() []string {
 	return lines
 }
 
-// NewStartNode returns a node with one guest, a guard that logs its requests, and a fake QEMU; see [ExitingQEMU].
+// NewStartNode returns a node with one guest, a fake guard (self-fencing daemon) that logs its requests, and a fake
+// QEMU; see [ExitingQEMU].
 func NewStartNode(t *testing.T) (*Node, *fakeGuard, *eventLog) {
 	t.Helper()
 	n := NewNode(t)
@@ -60,7 +61,7 @@ func NewStartNode(t *testing.T) (*Node, *fakeGuard, *eventLog) {
 		if c.Op != "status" {
 			d.Record("guard " + c.Op)
 		}
-		if c.Op == "protect" { // only the guard creates a protected guest's cgroup
+		if c.Op == "protect" { // only the guard creates an HA-managed guest's cgroup
 			return os.MkdirAll(c.Group.Cgroup, 0o700)
 		}
 		return nil

@@ -28,7 +28,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-type site struct {
+type fixture struct {
 	*agenttest.Node
 	t       *testing.T
 	pebble  pebble
@@ -39,8 +39,8 @@ type site struct {
 	posted  []notify.Notification
 }
 
-func newSite(t *testing.T, requireEAB bool) *site {
-	s := &site{Node: agenttest.NewNode(t), t: t, dnsPort: startBIND(t)}
+func newFixture(t *testing.T, requireEAB bool) *fixture {
+	s := &fixture{Node: agenttest.NewNode(t), t: t, dnsPort: startBIND(t)}
 	httpPort := freePort(t)
 	s.pebble = startPebble(t, s.dnsPort, httpPort, requireEAB)
 	self := testutil.Value(certs.SelfSigned("n1", nil, time.Now()))(t)
@@ -64,21 +64,22 @@ func newSite(t *testing.T, requireEAB bool) *site {
 	return s
 }
 
-func (s *site) run(table string) {
+func (s *fixture) run(table string) {
 	s.t.Helper()
 	clitest.Run(s.t, s.Member.Backend, strings.ReplaceAll(table, "DIRECTORY", s.pebble.URL+"/dir"))
 }
 
-func (s *site) file(text string) string { return writeFile(s.t, s.t.TempDir(), "file", text) }
+func (s *fixture) file(text string) string { return writeFile(s.t, s.t.TempDir(), "file", text) }
 
-// nsupdate returns a file with the data of a plugin.
-func (s *site) nsupdate(key string) string {
+// nsupdate returns a file with the data of a DNS plugin that uses the given TSIG key.
+func (s *fixture) nsupdate(key string) string {
 	return s.file(fmt.Sprintf("# primary\r\nNSUPDATE_SERVER=127.0.0.1\r\nexport NSUPDATE_SERVER_PORT=\"%d\"\r\n%s\r\n",
 		s.dnsPort, key))
 }
 
-// trusted returns the serial number of a certificate that a client of Pebble's root accepts for the name.
-func (s *site) trusted(cert *tls.Certificate, name string) string {
+// verifiedSerial checks that a client which trusts Pebble's root accepts the certificate for the name, and returns its
+// serial number.
+func (s *fixture) verifiedSerial(cert *tls.Certificate, name string) string {
 	s.t.Helper()
 	if cert == nil {
 		s.t.Fatalf("%s has no certificate", name)
@@ -93,13 +94,13 @@ func (s *site) trusted(cert *tls.Certificate, name string) string {
 	return cert.Leaf.SerialNumber.String()
 }
 
-func (s *site) nodeSerial(name string) string {
+func (s *fixture) nodeSerial(name string) string {
 	s.t.Helper()
-	return s.trusted(testutil.Value(s.own.For(&tls.ClientHelloInfo{ServerName: name}))(s.t), name)
+	return s.verifiedSerial(testutil.Value(s.own.For(&tls.ClientHelloInfo{ServerName: name}))(s.t), name)
 }
 
 func TestHTTPChallengeRenewsCertificateOrKeepsOldOneOnFailure(t *testing.T) {
-	s := newSite(t, false)
+	s := newFixture(t, false)
 	s.run(`
 ! sauh node certificate order n1 => has no ACME domain
 ! sauh node certificate order n1 --domain n1 => not a full DNS name
@@ -139,7 +140,7 @@ pvesh get /nodes/n1/config => domain=n1.example.test
 }
 
 func TestDNSChallengeUsesNSUpdate(t *testing.T) {
-	s := newSite(t, false)
+	s := newFixture(t, false)
 	const order = "sauh node certificate order n1 --force --plugin dns --domain "
 	s.run(`
 ! sauh acme plugin add dns --api cf --data ` + s.file("CF_Token=x") + ` => use nsupdate for RFC 2136, or hook
@@ -171,7 +172,7 @@ sauh acme plugin set dns --data ` + s.nsupdate("NSUPDATE_TSIG=hmac-sha256:acme:"
 }
 
 func TestClusterCertificateUsesDNSHookAndIsRenewedByOneNode(t *testing.T) {
-	s := newSite(t, false)
+	s := newFixture(t, false)
 	hook := s.file(`#!/bin/sh
 [ "$TOKEN" = ` + tsigSecret + ` ] || { echo "token $TOKEN is refused" >&2; exit 1; }
 [ $1 = present ] && verb=add || verb=delete
@@ -188,7 +189,7 @@ sauh cluster certificate show => has no trusted certificate
 sauh acme plugin set script --data ` + data(tsigSecret) + `
 sauh cluster certificate order --plugin script => installed on all nodes
 sauh cluster certificate show => cloud.example.test.*Pebble.*script`)
-	serial := func() string { return s.trusted(s.service.ForName(s.address.Name), s.address.Name) }
+	serial := func() string { return s.verifiedSerial(s.service.ForName(s.address.Name), s.address.Name) }
 	first, due := serial(), time.Unix(s.service.ClusterCertificate().Renewal+1, 0)
 	s.address.Holder = "n2"
 	if s.service.RenewDue(t.Context(), due); serial() != first || s.service.ForName("n1") != nil {
@@ -214,7 +215,7 @@ sauh cluster certificate show => cloud.example.test.*Pebble.*script`)
 }
 
 func TestAccountAndPluginSecretsAreNotExposed(t *testing.T) {
-	s := newSite(t, true)
+	s := newFixture(t, true)
 	const add = "sauh acme account add corp --contact admin@example.com --directory "
 	key := base64.RawURLEncoding.EncodeToString([]byte("hush-hush-hush-hush-hush-hush-hush"))
 	testutil.Must(t, s.pebble.store.AddExternalAccountKeyByID("kid", key))

@@ -19,7 +19,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The certificate of the cluster's name with its key, and the api.ACMEOrder by which it is renewed.
+// The store keys of the certificate for the cluster's DNS name, with its private key, and of the api.ACMEOrder by which
+// it is renewed.
 const (
 	clusterCertKey  = model.ConfigPrefix + "priv/cluster-name.pem"
 	clusterOrderKey = floating.Prefix + "acme"
@@ -138,7 +139,8 @@ type forwardedOrder struct {
 	User string `json:"user"`
 }
 
-// Register serves the orders that other nodes pass to the holder of the cluster address.
+// Register serves the orders that other nodes forward to the node that holds the cluster address, the floating IP
+// address of the web UI and the API.
 func (s *Service) Register(p *peer.Client) {
 	p.Handle("peer/"+orderPath, func(ctx context.Context, _ string, r forwardedOrder) (string, error) {
 		return s.orderHere(api.WithUser(ctx, r.User), r.ACMEOrder)

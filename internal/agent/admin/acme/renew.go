@@ -28,8 +28,8 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// RenewDue renews this node's certificate if that is due at now, and the cluster's if this node holds its address. It
-// reports failures as notifications.
+// RenewDue renews this node's certificate if that is due at now, and the cluster's if this node holds the cluster's
+// floating IP address. It reports failures as notifications.
 func (s *Service) RenewDue(ctx context.Context, now time.Time) {
 	r, requestErr := s.nodeRequest()
 	ordered := s.d.NodeCert.IsFromACME() // an uploaded certificate is never replaced

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// failingNode is node n3 and Ceph as n1 sees them. n3's last heartbeat arrives at the start.
+// failingNode simulates node n3 and Ceph as n1 sees them. n3's last heartbeat arrives at the start.
 type failingNode struct {
 	kernelRuns, noMonitor, follower, osdsRejoin bool
 	flags                                       string

@@ -78,7 +78,7 @@ func TestNodeCapsOnlyGrowWhileAgentRuns(t *testing.T) {
 // fakeAuth fakes Ceph's user database.
 type fakeAuth map[string]string
 
-func (f fakeAuth) ask(_ context.Context, command ...string) ([]byte, error) {
+func (f fakeAuth) run(_ context.Context, command ...string) ([]byte, error) {
 	switch command[1] {
 	case "get-or-create":
 		return []byte(`[{"entity":"` + command[2] + `","key":"AQ==","caps":{}}]`), nil
@@ -99,7 +99,7 @@ func (f fakeAuth) ask(_ context.Context, command ...string) ([]byte, error) {
 func TestKeyOfRemovedNodeIsRevoked(t *testing.T) {
 	f := fakeAuth{"client.admin": "", "client.sauh-vms": "", "osd.0": ""}
 	for _, node := range []string{"n1", "n2", "n3"} {
-		keyring, err := ensureUser(t.Context(), f.ask, "sauh.node."+node, "profile rbd pool=vms")
+		keyring, err := ensureUser(t.Context(), f.run, "sauh.node."+node, "profile rbd pool=vms")
 		if want := "[client.sauh.node." + node + "]\n\tkey = AQ==\n"; err != nil || string(keyring) != want {
 			t.Errorf("%q, %v, want %q", keyring, err, want)
 		}
@@ -111,7 +111,7 @@ func TestKeyOfRemovedNodeIsRevoked(t *testing.T) {
 	for _, owner := range []string{"sauh.node.n1", "sauh.node.n2", "admin"} {
 		f["client.sauh.disk.1a2b."+owner] = ""
 	}
-	gone, err := removeFormerUsers(t.Context(), f.ask, func(context.Context) ([]string, error) {
+	gone, err := removeFormerUsers(t.Context(), f.run, func(context.Context) ([]string, error) {
 		f["client.sauh.node.n4"] = "" // n4 is joining concurrently
 		return []string{"n1", "n3", "n4"}, nil
 	})

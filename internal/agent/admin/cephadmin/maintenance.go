@@ -71,7 +71,8 @@ func scrub(ctx context.Context, runCeph cephRunner, id int, deep bool) error {
 	return err
 }
 
-// CephObjection implements api.CephMaintenance.
+// CephObjection implements api.CephMaintenance. It returns the reason why Ceph considers it unsafe to stop or destroy a
+// daemon, or "".
 func (c *Service) CephObjection(ctx context.Context, action, kind, id string) (string, error) {
 	objection, err := ceph.CheckSafety(ctx, daemons.Ask, action, kind, id)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// recorder returns an asker for a cluster in which osd.0 is up and osd.1 is down, and the last command it received.
+// recorder returns a cephRunner for a cluster in which osd.0 is up and osd.1 is down, and the last command it received.
 func recorder() (cephRunner, *string) {
 	var last string
 	return func(_ context.Context, command ...string) ([]byte, error) {

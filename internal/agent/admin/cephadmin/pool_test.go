@@ -37,13 +37,13 @@ esac
 	}
 }
 
-// rackedCeph has a pool, and three nodes with an OSD each in two racks.
+// rackedCeph fakes a Ceph cluster with one pool, and three nodes with one OSD each in two racks.
 type rackedCeph struct {
 	size, rule string // of the pool
 	out        string // an OSD that is marked out
 }
 
-func (c *rackedCeph) ask(_ context.Context, command ...string) ([]byte, error) {
+func (c *rackedCeph) run(_ context.Context, command ...string) ([]byte, error) {
 	switch line := strings.Join(command, " "); {
 	case line == "osd tree":
 		in := func(id string) int { return map[bool]int{true: 1}[id != c.out] }
@@ -71,13 +71,13 @@ func (c *rackedCeph) ask(_ context.Context, command ...string) ([]byte, error) {
 
 func TestResizedPoolUsesRackRuleOnlyWithEnoughRacks(t *testing.T) {
 	c := &rackedCeph{size: "2", rule: "1"}
-	tree, err := cephTree(t.Context(), c.ask)
+	tree, err := cephTree(t.Context(), c.run)
 	testutil.Must(t, err)
 	for _, want := range []struct {
 		copies int
 		rule   string
 	}{{3, "0"}, {2, "1"}} {
-		testutil.Must(t, setPool(t.Context(), c.ask, tree, api.CephPool{Name: "vms", Size: want.copies}))
+		testutil.Must(t, setPool(t.Context(), c.run, tree, api.CephPool{Name: "vms", Size: want.copies}))
 		if c.rule != want.rule {
 			t.Errorf("%d copies in 2 racks: rule %s, want %s", want.copies, c.rule, want.rule)
 		}
@@ -91,7 +91,7 @@ func TestRackRuleRequiresOSDsThatAreIn(t *testing.T) {
 		in   bool
 		rule string
 	}{{1, false, "1"}, {1, true, "1"}, {0, false, "0"}, {0, true, "1"}} { // osd.0 is the only one in its rack
-		testutil.Must(t, setOSD(t.Context(), c.ask, step.id, step.in))
+		testutil.Must(t, setOSD(t.Context(), c.run, step.id, step.in))
 		if c.rule != step.rule {
 			t.Errorf("osd.%d in: %v: rule %s, want %s", step.id, step.in, c.rule, step.rule)
 		}
@@ -109,7 +109,7 @@ func TestExistingPoolWithOtherSizeIsRejected(t *testing.T) {
 		{api.CephPool{Name: "vms", Size: 2, MinSize: 2}, model.ErrExists},
 		{api.CephPool{Name: "vms", Size: 3, MinSize: 1}, model.ErrExists},
 	} {
-		if err := checkExistingPool(t.Context(), c.ask, x.pool); !errors.Is(err, x.refused) {
+		if err := checkExistingPool(t.Context(), c.run, x.pool); !errors.Is(err, x.refused) {
 			t.Errorf("%+v: got %v, want %v", x.pool, err, x.refused)
 		}
 	}

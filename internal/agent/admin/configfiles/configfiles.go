@@ -51,8 +51,8 @@ type Deps struct {
 	Recoverable *recoverable.Checker
 }
 
-// Service applies changes that users write to the configuration files. It implements configfs.Changer. It rejects what
-// the API rejects; internal/cluster/configfs/DESIGN.md lists the checks.
+// Service applies the changes that users write to the mounted configuration files (Proxmox VE's /etc/pve). It
+// implements configfs.Changer. It rejects what the API rejects; internal/cluster/configfs/DESIGN.md lists the checks.
 type Service struct{ Deps }
 
 // New returns a new [Service]. It starts nothing.

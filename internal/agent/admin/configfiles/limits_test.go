@@ -46,7 +46,7 @@ func TestAPILimitsApplyToFilesAndOversizedFilesCanShrink(t *testing.T) {
 		}
 		return text
 	}
-	// Each file is beyond a limit, and more so for a larger argument.
+	// Each file exceeds a limit, and grows with the function's argument.
 	for _, c := range []struct {
 		path, want string
 		file       func(n int) string

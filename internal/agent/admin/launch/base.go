@@ -33,8 +33,8 @@ const (
 	firstTemplateID, templateIDs = 900_000_000, 90_000_000
 )
 
-// baseRecord names the template of an image. Launches trust only this record: anyone who may create guests could
-// create a template with any ID and name.
+// baseRecord names the template that was created from an image. A launch, the task that creates and starts a guest from
+// an image, trusts only this record: anyone who may create guests could create a template with any ID and name.
 type baseRecord struct {
 	VMID model.VMID `json:"vmid,omitempty"`
 	// Created is the store revision that created the key of the template's guest ID. It distinguishes the template from

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// watchedStore calls read before it reads the key of a guest's ID.
+// watchedStore calls read before it reads the key that reserves a guest's ID.
 type watchedStore struct {
 	store.Store
 	read func() error

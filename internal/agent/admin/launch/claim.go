@@ -11,7 +11,8 @@ import (
 )
 
 const (
-	// claimTime is how long other launches wait for one that has stopped renewing its claim.
+	// claimTime is how long a claim, one launch's reservation of the right to create a template, lasts without a
+	// renewal. Other launches wait meanwhile.
 	claimTime    = 5 * time.Minute
 	claimRenewal = time.Minute
 	claimPoll    = 100 * time.Millisecond

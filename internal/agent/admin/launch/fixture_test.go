@@ -25,7 +25,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// catalog has every image, on a storage that only root can see.
+// catalog is a fake image catalog that has every image, on a storage that only root can see.
 type catalog struct{}
 
 func (catalog) Find(_ context.Context, name string, _ model.GuestKind) (api.Image, error) {
@@ -46,7 +46,7 @@ type fixture struct {
 	t          *testing.T
 	service    *launch.Service
 	nas, cache string
-	// token makes the requests those of a user; "" is root.
+	// token is the API token with which requests are sent; "" is root.
 	token string
 }
 
@@ -78,7 +78,7 @@ func (f *fixture) write(name string, data []byte) {
 	testutil.Must(f.t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, data, 0o644)))
 }
 
-// addNetworks records networks with DHCP. No component that would build them runs.
+// addNetworks stores guest networks with DHCP. The component that would create their bridges does not run.
 func (f *fixture) addNetworks(names ...string) {
 	var applied sdn.Applied
 	for i, name := range names {

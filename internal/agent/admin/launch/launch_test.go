@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// vm launches a small VM that stays stopped.
+// vm has the launch parameters of a small VM that stays stopped.
 const vm = "image=debian:13 disk=0.01 start=0 "
 
 func TestConcurrentLaunchesGetTheirOwnIDsAndShareOneTemplate(t *testing.T) {
@@ -49,7 +49,7 @@ func TestConcurrentLaunchesGetTheirOwnIDsAndShareOneTemplate(t *testing.T) {
 	_, err := f.Member.Storages.DeleteVolume(t.Context(), base)
 	wantError(t, err, "guest "+templates[0].ID.String())
 
-	// Such clones could not migrate, or were not wanted.
+	// These get full copies: a linked clone on a local storage could not migrate, and full=1 requests one.
 	for _, params := range []string{"storage=disk", "full=1"} {
 		disk := f.GuestConfig(f.mustLaunch(vm + "network=none " + params).VMID)["virtio0"]
 		if strings.Contains(disk, "base-") {
@@ -121,7 +121,7 @@ func TestAFailedLaunchRemovesWhatItCreatedAndNothingElse(t *testing.T) {
 func TestASelfServiceUserLaunchesWithinTheirPrivilegesAndQuota(t *testing.T) {
 	f := newFixture(t)
 	f.addNetworks("admins", "class")
-	f.Allocate("disk", 100) // of an earlier guest
+	f.Allocate("disk", 100) // a volume left by an earlier guest
 	f.must("POST /pools poolid=class", "PUT /pools poolid=class storage=nas", "POST /access/users userid=ann@pve",
 		"PUT /sauh/pools/quota poolid=class guests=1")
 	var token struct{ Value string }

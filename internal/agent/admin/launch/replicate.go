@@ -12,7 +12,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// This file has the launch steps for an HA-managed guest on a local storage. They do nothing for other guests.
+// This file has the steps that a launch (creating and starting a guest from an image) adds for an HA-managed guest on a
+// local storage. They do nothing for other guests.
 
 // checkTarget refuses the launch before anything is downloaded if no node could hold the replica.
 func (j *job) checkTarget(ctx context.Context) error {

@@ -20,21 +20,21 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// rig is a node whose only disk is a file. Programs are not run, but recorded and answered from a table.
-type rig struct {
+// fixture is a node whose only disk is a file. Programs are not run, but recorded and answered from a table.
+type fixture struct {
 	*agenttest.Node
 	disks   *nodedisks.Disks
 	root    string
 	list    []api.BlockDevice
 	outputs map[string]string // by the first two words of the command line
 	changes []string
-	errs    []error // of the next changes
+	errs    []error // the errors that the next modifying commands return
 	during  func(command string)
 }
 
-func newRig(t *testing.T) *rig {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	r := &rig{Node: agenttest.NewNode(t), root: t.TempDir(), outputs: map[string]string{}}
+	r := &fixture{Node: agenttest.NewNode(t), root: t.TempDir(), outputs: map[string]string{}}
 	r.list = []api.BlockDevice{{Path: filepath.Join(r.root, "sdb")}}
 	testutil.Must(t, os.WriteFile(r.disk(), nil, 0o600))
 	r.disks = nodedisks.New(nodedisks.Deps{Node: r.Member.Name, Tasks: r.Agent.Tasks, Storages: r.Member.Storages})
@@ -58,10 +58,10 @@ func newRig(t *testing.T) *rig {
 	return r
 }
 
-func (r *rig) disk() string { return r.list[0].Path }
+func (r *fixture) disk() string { return r.list[0].Path }
 
 // useLoopDevice replaces the disk with a block device that starts with "data".
-func (r *rig) useLoopDevice() *os.File {
+func (r *fixture) useLoopDevice() *os.File {
 	image, device := filepath.Join(r.root, "image"), filepath.Join(r.root, "loop")
 	testutil.Must(r.T, errors.Join(os.WriteFile(image, []byte("data"), 0o600), os.Truncate(image, 64<<20)))
 	loop, err := sys.AttachLoop(image, device)
@@ -73,13 +73,13 @@ func (r *rig) useLoopDevice() *os.File {
 	return loop
 }
 
-func (r *rig) createTank() error {
+func (r *fixture) createTank() error {
 	return r.Run(r.disks.CreateDiskPool(r.T.Context(), api.NewDiskPool{
 		Kind: api.PoolZFS, Name: "tank", Devices: []string{r.disk()}, RAIDLevel: "single", AddStorage: true,
 	}))
 }
 
-func (r *rig) wantRefusal(err error, text string) {
+func (r *fixture) wantRefusal(err error, text string) {
 	r.T.Helper()
 	if err == nil || !strings.Contains(err.Error(), text) {
 		r.T.Errorf("got %v, want an error with %q", err, text)
@@ -89,7 +89,7 @@ func (r *rig) wantRefusal(err error, text string) {
 	}
 }
 
-func (r *rig) wantChanges(want ...string) {
+func (r *fixture) wantChanges(want ...string) {
 	r.T.Helper()
 	if diff := cmp.Diff(want, r.changes); diff != "" {
 		r.T.Error(diff)
@@ -102,20 +102,20 @@ const (
 )
 
 func TestADiskInUseIsNeitherWipedNorReused(t *testing.T) {
-	for want, prepare := range map[string]func(*rig){
-		"sdb is in use: it is mounted": func(r *rig) { r.list[0].Mounted = true },
-		"sdb1 is in use: it is mounted": func(r *rig) {
+	for want, prepare := range map[string]func(*fixture){
+		"sdb is in use: it is mounted": func(r *fixture) { r.list[0].Mounted = true },
+		"sdb1 is in use: it is mounted": func(r *fixture) {
 			r.list[0].Partitions = []api.BlockDevice{{Path: r.disk() + "1", Mounted: true}}
 		},
-		"ZFS pool tank":    func(r *rig) { r.list[0].Use, r.outputs["zpool status"] = "ZFS", tankStatus },
-		"volume group vms": func(r *rig) { r.list[0].Use, r.outputs["lvm pvs"] = "LVM", oneGroup },
-		"Ceph OSD 7": func(r *rig) {
+		"ZFS pool tank":    func(r *fixture) { r.list[0].Use, r.outputs["zpool status"] = "ZFS", tankStatus },
+		"volume group vms": func(r *fixture) { r.list[0].Use, r.outputs["lvm pvs"] = "LVM", oneGroup },
+		"Ceph OSD 7": func(r *fixture) {
 			dir := filepath.Join(r.root, "var/lib/ceph/osd/ceph-7")
 			testutil.Must(r.T, errors.Join(os.MkdirAll(dir, 0o755), os.Symlink(r.disk(), dir+"/block")))
 		},
 	} {
 		t.Run(want, func(t *testing.T) {
-			r := newRig(t)
+			r := newFixture(t)
 			prepare(r)
 			r.wantRefusal(r.Run(r.disks.WipeDisk(t.Context(), r.disk())), want)
 			r.wantRefusal(r.Run(r.disks.InitGPT(t.Context(), r.disk(), "")), want)
@@ -125,7 +125,7 @@ func TestADiskInUseIsNeitherWipedNorReused(t *testing.T) {
 }
 
 func TestAPoolNeedsAnEmptyDiskAndAFreeName(t *testing.T) {
-	r := newRig(t)
+	r := newFixture(t)
 	r.wantRefusal(r.Run(r.disks.WipeDisk(t.Context(), filepath.Join(r.root, "other"))), "is not a disk of node")
 	for name, want := range map[string]string{
 		"-f": "not a valid name", "../x": "not a valid name", "mirror1": "reserves",
@@ -142,7 +142,7 @@ func TestAPoolNeedsAnEmptyDiskAndAFreeName(t *testing.T) {
 }
 
 func TestPoolCreateAndDestroyUpdateTheStorageNodeList(t *testing.T) {
-	r := newRig(t)
+	r := newFixture(t)
 	const others = "zfspool: tank\n\tpool tank\n\tnodes z2,z3\n"
 	r.Put(state.StorageCfgKey, others)
 	testutil.Must(t, r.createTank())
@@ -159,7 +159,7 @@ func TestPoolCreateAndDestroyUpdateTheStorageNodeList(t *testing.T) {
 }
 
 func TestACancelledCreationLeavesNoPool(t *testing.T) {
-	r := newRig(t)
+	r := newFixture(t)
 	r.useLoopDevice()
 	started := make(chan string, 1)
 	r.during = func(command string) {
@@ -188,7 +188,7 @@ func TestACancelledCreationLeavesNoPool(t *testing.T) {
 }
 
 func TestAPoolThatIsBrieflyBusyIsDestroyed(t *testing.T) {
-	r := newRig(t)
+	r := newFixture(t)
 	r.outputs["zpool status"] = tankStatus
 	r.errs = []error{errors.New("cannot destroy 'tank': pool is busy")}
 	testutil.Must(t, r.Run(r.disks.DestroyDiskPool(t.Context(), api.DiskPoolRemoval{Kind: api.PoolZFS, Name: "tank"})))
@@ -196,7 +196,7 @@ func TestAPoolThatIsBrieflyBusyIsDestroyed(t *testing.T) {
 }
 
 func TestAPoolWithVolumesIsNotDestroyed(t *testing.T) {
-	r := newRig(t)
+	r := newFixture(t)
 	r.outputs = map[string]string{
 		"zpool status": tankStatus, "zfs list": "tank\tnone\ntank/vms/vm-100-disk-0\t-\n", "lvm pvs": oneGroup,
 		"lvm lvs": `{"report":[{"lv":[{"vg_name":"vms","lv_name":"data","lv_attr":"twi-a-tz--"},
@@ -219,7 +219,7 @@ func TestAPoolWithVolumesIsNotDestroyed(t *testing.T) {
 }
 
 func TestAThinPoolFillsItsOwnVolumeGroup(t *testing.T) {
-	r := newRig(t)
+	r := newFixture(t)
 	r.outputs["lvm pvs"] = `{"report":[{"pv":[]}]}`
 	testutil.Must(t, r.Run(r.disks.CreateDiskPool(t.Context(),
 		api.NewDiskPool{Kind: api.PoolLVMThin, Name: "thin", Devices: []string{r.disk()}})))
@@ -228,7 +228,7 @@ func TestAThinPoolFillsItsOwnVolumeGroup(t *testing.T) {
 }
 
 func TestALoopDeviceIsWipedOnlyWhenNothingHasItOpen(t *testing.T) {
-	r := newRig(t)
+	r := newFixture(t)
 	loop := r.useLoopDevice()
 	device := r.disk()
 	claim, err := sys.ClaimDisk(device, os.O_RDONLY)
@@ -244,8 +244,9 @@ func TestALoopDeviceIsWipedOnlyWhenNothingHasItOpen(t *testing.T) {
 }
 
 func TestAPartitionOfAGuestsDiskIsNotWiped(t *testing.T) {
-	r := newRig(t)
-	// The guest's configuration names a device below /dev. The path leads to the rig's file, and no device is opened.
+	r := newFixture(t)
+	// The guest's configuration names a device below /dev. The path leads to the fixture's file, and no device is
+	// opened.
 	r.Put(model.GuestConfigKey(r.Member.Name, 100), "scsi1: /dev/.."+r.disk()+"\n")
 	r.list[0].Partitions = []api.BlockDevice{{Path: r.disk() + "1", Parent: r.disk()}}
 	testutil.Must(t, os.WriteFile(r.disk()+"1", nil, 0o600))
@@ -253,7 +254,7 @@ func TestAPartitionOfAGuestsDiskIsNotWiped(t *testing.T) {
 }
 
 func TestPoolDestroyKeepsDataThatItCannotVerify(t *testing.T) {
-	r := newRig(t)
+	r := newFixture(t)
 	destroy := func() error {
 		return r.Run(r.disks.DestroyDiskPool(t.Context(),
 			api.DiskPoolRemoval{Kind: api.PoolZFS, Name: "tank", CleanupDisks: true}))
@@ -270,7 +271,7 @@ func TestPoolDestroyKeepsDataThatItCannotVerify(t *testing.T) {
 }
 
 func TestDisksAreWatchedDuringPoolCreateAndDestroy(t *testing.T) {
-	r := newRig(t)
+	r := newFixture(t)
 	r.disks.WatchWith(func(_ context.Context, path string) func() {
 		r.changes = append(r.changes, "watch "+filepath.Base(path))
 		return func() { r.changes = append(r.changes, "stop") }

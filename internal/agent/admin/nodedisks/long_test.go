@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// runSlowly runs a task with that many programs, each of which takes the given minutes and calls tick after each.
+// runSlowly runs a task with the given number of programs. Each takes the given minutes, and calls tick once a minute.
 func runSlowly(t *testing.T, programs, minutes int, tick func(context.Context)) error {
 	tasks := testutil.Value(task.Open(t.Context(), t.TempDir(), func() string { return "n1" },
 		slog.New(slog.DiscardHandler)))(t)

@@ -21,7 +21,8 @@ import (
 const (
 	// taskType and taskID are those of Proxmox VE.
 	taskType, taskID = "srvreload", "networking"
-	// stepInterval is how often the trial is evaluated, and so how late a rollback can begin.
+	// stepInterval is how often the trial (the period in which a reloaded configuration is probed before it is kept) is
+	// evaluated, and so how late a rollback can begin.
 	stepInterval = 50 * time.Millisecond
 	// programTimeout ends a syntax check or a rollback that hangs. A DHCP client gives up after one minute.
 	programTimeout = 90 * time.Second
@@ -234,7 +235,8 @@ func (s *Service) runTrial(
 	}
 }
 
-// leaseDeadline asks the guard when the lease expires. It returns last if the guard does not answer at once.
+// leaseDeadline asks the guard (the node's self-fencing daemon) when the node's lease expires. It returns last if the
+// guard does not answer at once.
 func (s *Service) leaseDeadline(ctx context.Context, last time.Time) time.Time {
 	ctx, cancel := context.WithTimeout(ctx, s.Lease.Lease/40)
 	defer cancel()

@@ -48,7 +48,8 @@ type Deps struct {
 	Paths nodeconfig.Paths
 	Tasks *task.List
 	Lease lease.Params
-	// LeaseRemaining returns the remaining time of this node's lease, according to its guard.
+	// LeaseRemaining returns the remaining time of this node's lease, according to its guard, the daemon that freezes
+	// HA-managed guests when the lease expires.
 	LeaseRemaining func(ctx context.Context) (time.Duration, error)
 	Nodes          func() []model.Node
 	// Online reports whether a node renews its lease.
@@ -105,7 +106,8 @@ func (s *Service) manager() (ifupdown.Manager, error) {
 		_, err := os.Stat(filepath.Join(s.system.Root, name))
 		return err == nil
 	}
-	// A lab node sees the programs and the interfaces file of its host, but neither has configured it.
+	// A node of the lab (a simulated cluster on one host) sees the programs and the interfaces file of its host, but
+	// neither has configured it.
 	if !exists("run/systemd/system") && !exists("run/network") {
 		return ifupdown.None, model.Errorf(model.ErrUnavailable, "the interfaces of this node were set up by a lab "+
 			"or a container runtime, so Sauh cannot change them; use a machine that boots with ifupdown2")

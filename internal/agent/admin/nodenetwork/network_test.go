@@ -26,7 +26,7 @@ import (
 
 const original = "auto ens5\niface ens5 inet static\n\taddress 10.0.1.1/24\n"
 
-// node is a machine on which the configuration with vmbr1 has the given faults.
+// node is a fake machine on which the new configuration, the one with vmbr1, has the given faults.
 type node struct {
 	*nodenetwork.Service
 	t *testing.T
@@ -57,15 +57,15 @@ func newNode(t *testing.T) *node {
 	n, began := &node{t: t, haGuests: [2]int{1, 1}, announced: map[string]time.Duration{}}, time.Now().Add(-time.Second)
 	n.Service = nodenetwork.New(nodenetwork.Deps{
 		Node: "n1", Paths: nodeconfig.Paths{State: dir, Run: filepath.Join(dir, "run")}, Tasks: tasks,
-		Lease: lease.DefaultParams(), Machine: n, LeaseRemaining: n.left,
+		Lease: lease.DefaultParams(), Machine: n, LeaseRemaining: n.leaseRemaining,
 		CheckBridges:   func([]string) error { return nil },
 		PublishBridges: func(context.Context) error { return nil },
 		Online:         func(name string) bool { return name != n.offline },
 		HAGuests:       func() (int, int) { return n.haGuests[0], n.haGuests[1] },
 		Storages: func() map[string]time.Time {
 			probed := time.Now()
-			if d, active := n.since(); active && n.nasLost {
-				probed = probed.Add(min(0, time.Second/2-d)) // it works for a moment
+			if d, active := n.activeFor(); active && n.nasLost {
+				probed = probed.Add(min(0, time.Second/2-d)) // the storage keeps working for a moment
 			}
 			if n.offline != "" {
 				return map[string]time.Time{"nas": probed, "on-" + n.offline: began}
@@ -113,15 +113,15 @@ func (n *node) apply(wait time.Duration) error {
 	return n.Tasks.Wait(n.t.Context(), upid)
 }
 
-// since returns how long the change has been active.
-func (n *node) since() (time.Duration, bool) {
+// activeFor returns how long the change has been active.
+func (n *node) activeFor() (time.Duration, bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return time.Since(n.changed), !n.changed.IsZero()
 }
 
-func (n *node) left(context.Context) (time.Duration, error) {
-	if d, active := n.since(); active && n.isolated {
+func (n *node) leaseRemaining(context.Context) (time.Duration, error) {
+	if d, active := n.activeFor(); active && n.isolated {
 		return n.Lease.Lease - d, nil
 	}
 	return n.Lease.Lease, nil
@@ -149,7 +149,7 @@ func (n *node) Reload(ctx context.Context, _, to *netconf.Config, _ netconf.Host
 }
 
 func (n *node) Probe(ctx context.Context, t nodenetwork.Target) bool {
-	_, active := n.since()
+	_, active := n.activeFor()
 	if n.offline != "" && strings.HasPrefix(t.Name, n.offline) || active && (n.isolated || n.lost != nil && n.lost(t)) {
 		<-ctx.Done()
 		return false
@@ -158,7 +158,7 @@ func (n *node) Probe(ctx context.Context, t nodenetwork.Target) bool {
 }
 
 func (n *node) Announce(addr netip.Addr) {
-	d, active := n.since()
+	d, active := n.activeFor()
 	if !active {
 		d = -1
 	}
@@ -213,7 +213,7 @@ func TestAWorkingChangeIsSavedAlthoughAPeerIsDown(t *testing.T) {
 			t.Fatal(err)
 		}
 		config, _ := n.NetworkConfig()
-		if _, active := n.since(); !active || !strings.Contains(n.saved(), "iface vmbr1") || config.Changes != "" {
+		if _, active := n.activeFor(); !active || !strings.Contains(n.saved(), "iface vmbr1") || config.Changes != "" {
 			t.Errorf("active %v, saved %q, staged %q", active, n.saved(), config.Changes)
 		}
 		if info, _ := os.Stat(filepath.Join(n.Paths.State, "etc/network/interfaces")); info.Mode().Perm() != 0o600 {
@@ -227,7 +227,7 @@ func TestApplyPublishesBridgesAndSurvivesAHungStore(t *testing.T) {
 		n := newNode(t)
 		published := false
 		n.PublishBridges = func(ctx context.Context) error {
-			_, published = n.since()
+			_, published = n.activeFor()
 			<-ctx.Done() // the store does not respond
 			return ctx.Err()
 		}
@@ -269,7 +269,7 @@ func TestABadChangeIsRolledBackAndStaysStaged(t *testing.T) {
 				t.Errorf("got %v, want %s", err, want)
 			}
 			config, _ := n.NetworkConfig()
-			if _, active := n.since(); active || n.outage > tc.limit || n.saved() != original || config.Changes == "" {
+			if _, active := n.activeFor(); active || n.outage > tc.limit || n.saved() != original || config.Changes == "" {
 				t.Errorf("%s: active %v for %v, saved %q, staged %q", want, active, n.outage, n.saved(), config.Changes)
 			}
 		})
@@ -286,19 +286,19 @@ func TestAnInterruptedChangeIsRolledBack(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 
-		// Another agent starts with the files that this one would leave if it were killed now.
+		// A restarted agent finds the files that this one would leave if it were killed now.
 		next := newNode(t)
 		next.changed = time.Now()
 		left, _ := os.ReadFile(filepath.Join(n.Paths.Run, "network-trial"))
 		next.write("run/network-trial", string(left))
 		err = next.Recover(t.Context())
-		if _, active := next.since(); active || err != nil || !strings.Contains(string(left), "vmbr1") {
+		if _, active := next.activeFor(); active || err != nil || !strings.Contains(string(left), "vmbr1") {
 			t.Errorf("after a restart: active %v, %v, trial %q", active, err, left)
 		}
 
 		_ = n.Tasks.CancelTask(t.Context(), upid)
 		err = n.Tasks.Wait(t.Context(), upid)
-		if _, active := n.since(); active || err == nil || !strings.Contains(err.Error(), "rolled back") {
+		if _, active := n.activeFor(); active || err == nil || !strings.Contains(err.Error(), "rolled back") {
 			t.Errorf("after a cancellation: active %v, %v", active, err)
 		}
 	})
@@ -347,7 +347,7 @@ func TestRejectedNetworkApplyChangesNothing(t *testing.T) {
 		n := newNode(t)
 		prepare(n)
 		err := n.apply(0)
-		if _, active := n.since(); active || err == nil || !strings.Contains(err.Error(), want) ||
+		if _, active := n.activeFor(); active || err == nil || !strings.Contains(err.Error(), want) ||
 			n.saved() != original {
 			t.Errorf("got %v (active %v), want %s", err, active, want)
 		}
@@ -363,7 +363,7 @@ func TestBridgeNeededByHACannotBeDeletedOrLoseAutostart(t *testing.T) {
 	n.write("etc/network/interfaces.new", original+fmt.Sprintf("auto vmbr4\n"+bridge+bridge, "vmbr3", "vmbr4"))
 	n.CheckBridges = func(removed []string) error { return fmt.Errorf("HA needs %v", removed) }
 	err := n.apply(0)
-	if _, active := n.since(); active || fmt.Sprint(err) != "HA needs [vmbr2 vmbr3]" || n.saved() != current {
+	if _, active := n.activeFor(); active || fmt.Sprint(err) != "HA needs [vmbr2 vmbr3]" || n.saved() != current {
 		t.Errorf("got %v (active %v), want a refusal", err, active)
 	}
 }

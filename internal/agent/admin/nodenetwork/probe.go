@@ -21,7 +21,8 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// Target is an address or a storage that must stay reachable.
+// Target is an address or a storage that must stay reachable during the trial of a new network configuration. Otherwise
+// the change is rolled back.
 type Target struct {
 	Name string
 	// From is invalid if the kernel chooses the source address.

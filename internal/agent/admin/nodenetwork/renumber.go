@@ -63,7 +63,7 @@ func (r renumbering) adjustTargets(targets []Target) (remaining, dropped []Targe
 	return remaining, dropped
 }
 
-// switchAddresses makes the cluster use the new addresses after a successful trial.
+// switchAddresses makes the cluster use the new addresses once probes have shown that they work.
 func (s *Service) switchAddresses(t *task.Task, r renumbering) error {
 	if len(r.replaced) == 0 {
 		return nil

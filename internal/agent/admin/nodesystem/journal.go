@@ -101,7 +101,8 @@ func (s *System) journald(ctx context.Context, q api.JournalQuery) ([]api.Journa
 // logTail is how much of each log file is read: about api.MaxJournalEntries lines.
 const logTail = 2 << 20
 
-// logFiles merges the logs of the agent and the guard. A cursor is time, service and offset, and sorts as text.
+// logFiles merges the logs of the agent and the guard (the node's self-fencing daemon). A cursor is time, service and
+// offset, and sorts as text.
 func (s *System) logFiles(q api.JournalQuery) ([]api.JournalEntry, error) {
 	var out []api.JournalEntry
 	zone := s.zone()

@@ -103,7 +103,8 @@ func (k service) state(unit map[string]string) api.Service {
 	return out
 }
 
-// runningServices lists the services that have a process, and the guard even if it has none.
+// runningServices lists the services that have a process. It lists the guard (the node's self-fencing daemon) even if
+// that is not running.
 func (s *System) runningServices() []api.Service {
 	files, _ := filepath.Glob(s.path("proc/[0-9]*/cmdline")) // the pattern is valid
 	var commands []string

@@ -1,7 +1,7 @@
 // Package nodesystem reports and changes the services, clock, hosts file, journal and packages of this node.
 //
-// It uses systemd and journald where they run. Without them, as on a lab node, it finds services by their processes,
-// cannot control them, and reads their log files.
+// It uses systemd and journald where they run. Without them, as in the lab (a simulated cluster on one host), it finds
+// services by their processes, cannot control them, and reads their log files.
 package nodesystem
 
 import (
@@ -26,7 +26,8 @@ type Deps struct {
 	Root string
 	// Run runs a program; nil is sys.Output.
 	Run func(ctx context.Context, argv ...string) ([]byte, error)
-	// HAGuests counts the HA-managed guests on this node; nil asks the guard.
+	// HAGuests counts the HA-managed guests on this node. If it is nil, the guard (the node's self-fencing daemon) is
+	// asked.
 	HAGuests func(ctx context.Context) (int, error)
 	// Post queues a notification.
 	Post func(ctx context.Context, n notify.Notification) error

@@ -21,7 +21,8 @@ import (
 
 const systemd = "run/systemd/system/unit"
 
-// newSystem has files in a directory of its own, and programs that print the output whose key is in their command line.
+// newSystem returns a System whose files are in a temporary directory. Each fake program prints the entry of outputs
+// whose key is in its command line.
 func newSystem(t *testing.T, files, outputs map[string]string) (*nodesystem.System, *[]string) {
 	t.Helper()
 	a, root := agenttest.NewAgentAt(t), t.TempDir()
@@ -49,14 +50,14 @@ func newSystem(t *testing.T, files, outputs map[string]string) (*nodesystem.Syst
 	}), &ran
 }
 
-func same(t *testing.T, want, got any) {
+func wantEqual(t *testing.T, want, got any) {
 	t.Helper()
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
 }
 
-func fails(t *testing.T, err error, text string) {
+func wantError(t *testing.T, err error, text string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), text) {
 		t.Errorf("got %v, want an error with %q", err, text)
@@ -69,7 +70,7 @@ func TestServiceActionsThatEndangerTheNodeAreRefused(t *testing.T) {
 		"systemctl show": strings.Repeat(active, 4) + missing + active + active + missing, "systemctl restart": "",
 	})
 	list := testutil.Value(s.Services(t.Context()))(t)
-	same(t, [][]string{{"restart"}, {}, {"restart", "stop"}}, [][]string{
+	wantEqual(t, [][]string{{"restart"}, {}, {"restart", "stop"}}, [][]string{
 		list[0].Actions, list[1].Actions, list[3].Actions,
 	})
 	control := func(line string) (string, error) {
@@ -79,7 +80,7 @@ func TestServiceActionsThatEndangerTheNodeAreRefused(t *testing.T) {
 	refused := func(line, text string) {
 		t.Helper()
 		_, err := control(line)
-		fails(t, err, text)
+		wantError(t, err, text)
 	}
 	refused("stop sauh-agent", "sauh node drain")
 	refused("stop sauh-guard", "sauh node reboot")
@@ -92,9 +93,9 @@ func TestServiceActionsThatEndangerTheNodeAreRefused(t *testing.T) {
 		"restart sauh-agent": "systemctl restart sauh-agent.service --no-block",
 	} {
 		testutil.Must(t, s.Tasks.Wait(t.Context(), testutil.Value(control(line))(t)))
-		same(t, want, (*ran)[len(*ran)-1])
+		wantEqual(t, want, (*ran)[len(*ran)-1])
 	}
-	fails(t, s.Tasks.Wait(t.Context(), testutil.Value(control("stop chrony"))(t)), "not installed")
+	wantError(t, s.Tasks.Wait(t.Context(), testutil.Value(control("stop chrony"))(t)), "not installed")
 	s.HAGuests = func(context.Context) (int, error) { return 1, nil }
 	refused("restart sauh-agent", "sauh ha maintenance on n1")
 	testutil.Must(t, os.WriteFile(s.Paths.Config, []byte("{"), 0o600))
@@ -109,9 +110,9 @@ func TestWithoutSystemdServicesAreFoundByProcess(t *testing.T) {
 	for _, row := range testutil.Value(s.Services(t.Context()))(t) {
 		got = append(got, row.Name+" "+row.State)
 	}
-	same(t, []string{"sauh-agent running", "sauh-guard dead", "chrony running"}, got)
+	wantEqual(t, []string{"sauh-agent running", "sauh-guard dead", "chrony running"}, got)
 	_, err := s.ControlService(t.Context(), "chrony", "stop")
-	fails(t, err, "does not run systemd")
+	wantError(t, err, "does not run systemd")
 }
 
 func TestTimeZoneAndHostsAreValidatedBeforeTheyAreWritten(t *testing.T) {
@@ -120,20 +121,20 @@ func TestTimeZoneAndHostsAreValidatedBeforeTheyAreWritten(t *testing.T) {
 	s, _ := newSystem(t, map[string]string{"usr/share/zoneinfo/Asia/Jakarta": zone, "etc/hosts": "::1 localhost\n"},
 		nil)
 	for _, name := range []string{"", "Asia", "Mars/Olympus", "Asia/../Asia/Jakarta"} {
-		fails(t, s.SetTimeZone(name), "unknown time zone")
+		wantError(t, s.SetTimeZone(name), "unknown time zone")
 	}
 	testutil.Must(t, s.SetTimeZone("Asia/Jakarta"))
 	now := testutil.Value(s.Time())(t)
-	same(t, []any{"Asia/Jakarta", int64(7 * 3600)}, []any{now.TimeZone, now.LocalTime - now.Time})
+	wantEqual(t, []any{"Asia/Jakarta", int64(7 * 3600)}, []any{now.TimeZone, now.LocalTime - now.Time})
 
 	_, digest, err := s.Hosts()
 	testutil.Must(t, err)
-	fails(t, s.SetHosts("# ours\nnas 192.0.2.1", digest), "line 2")
-	fails(t, s.SetHosts("192.0.2.1 a,b", digest), "invalid host name")
+	wantError(t, s.SetHosts("# ours\nnas 192.0.2.1", digest), "line 2")
+	wantError(t, s.SetHosts("192.0.2.1 a,b", digest), "invalid host name")
 	testutil.Must(t, s.SetHosts("192.0.2.1 nas # ours", digest))
-	same(t, true, errors.Is(s.SetHosts("192.0.2.2 nas", digest), model.ErrConflict))
+	wantEqual(t, true, errors.Is(s.SetHosts("192.0.2.2 nas", digest), model.ErrConflict))
 	text, _, _ := s.Hosts()
-	same(t, "192.0.2.1 nas # ours\n", text)
+	wantEqual(t, "192.0.2.1 nas # ours\n", text)
 }
 
 func TestTheJournalIsReadBackwardsAndReturnedInOrder(t *testing.T) {
@@ -143,12 +144,12 @@ func TestTheJournalIsReadBackwardsAndReturnedInOrder(t *testing.T) {
 `,
 	})
 	got := testutil.Value(s.Journal(t.Context(), api.JournalQuery{Service: "sshd", Before: "c", Limit: 2}))(t)
-	same(t, []api.JournalEntry{
+	wantEqual(t, []api.JournalEntry{
 		{Cursor: "a", Text: "Jan 01 00:00:01 n1 sshd[7]: up"}, {Cursor: "b", Text: "Jan 01 00:00:02 n1 kernel: hi"},
 	}, got)
-	same(t, true, strings.HasSuffix((*ran)[0], "--lines=2 --reverse --after-cursor=c --unit=ssh"))
+	wantEqual(t, true, strings.HasSuffix((*ran)[0], "--lines=2 --reverse --after-cursor=c --unit=ssh"))
 	_, err := s.Journal(t.Context(), api.JournalQuery{Service: "a b", Limit: 1})
-	fails(t, err, "invalid service name")
+	wantError(t, err, "invalid service name")
 }
 
 func TestWithoutJournaldLogFilesAreMergedAndPaged(t *testing.T) {
@@ -163,7 +164,7 @@ func TestWithoutJournaldLogFilesAreMergedAndPaged(t *testing.T) {
 		for _, e := range entries {
 			got += e.Text[strings.LastIndex(e.Text, " "):]
 		}
-		same(t, want, got)
+		wantEqual(t, want, got)
 		return entries
 	}
 	newest := read(api.JournalQuery{Limit: 2}, " three four")
@@ -187,14 +188,14 @@ func TestPackagesAndRepositories(t *testing.T) {
 		"apt-cache":  "Package: chrony\nDescription: NTP\nSection: net\n", "--error-on=any update": "Hit:1\n",
 	})
 	versions := testutil.Value(s.Versions(t.Context()))(t)
-	same(t, []any{1, "4.3", "NTP"}, []any{len(versions), versions[0].Version, versions[0].Title})
+	wantEqual(t, []any{1, "4.3", "NTP"}, []any{len(versions), versions[0].Version, versions[0].Title})
 	for range 2 {
-		same(t, []api.Package{{
+		wantEqual(t, []api.Package{{
 			Package: "chrony", Title: "NTP", Version: "4.4", OldVersion: "4.3", Arch: "amd64", Origin: "Debian",
 			Section: "net",
 		}}, testutil.Value(s.Updates(t.Context()))(t))
 	}
-	same(t, 2, len(*ran)) // the second list came from the cache
+	wantEqual(t, 2, len(*ran)) // the second list came from the cache
 	var posted []string
 	s.Paths.State, s.Post = t.TempDir(), func(_ context.Context, n notify.Notification) error {
 		posted = append(posted, n.Message)
@@ -202,23 +203,23 @@ func TestPackagesAndRepositories(t *testing.T) {
 	}
 	for i, announce := range []bool{false, true, true} { // an update is announced once
 		testutil.Must(t, s.Tasks.Wait(t.Context(), testutil.Value(s.RefreshPackages(t.Context(), announce))(t)))
-		same(t, min(i, 1), len(posted))
+		wantEqual(t, min(i, 1), len(posted))
 	}
-	same(t, "Package  Installed  Available\nchrony   4.3        4.4\n", posted[0])
+	wantEqual(t, "Package  Installed  Available\nchrony   4.3        4.4\n", posted[0])
 	files := testutil.Value(s.Repositories())(t)
-	same(t, []api.Repository{{
+	wantEqual(t, []api.Repository{{
 		Types: []string{"deb"}, URIs: []string{"https://mirror.example/d"}, Suites: []string{"bookworm"},
 		Components: []string{"main"},
 	}}, files[0].Repositories)
-	same(t, []string{"a", "b"}, files[1].Repositories[0].Suites)
-	same(t, "line 1: expected a type, a URI and a suite", files[2].Error)
+	wantEqual(t, []string{"a", "b"}, files[1].Repositories[0].Suites)
+	wantEqual(t, "line 1: expected a type, a URI and a suite", files[2].Error)
 }
 
 func TestReportToleratesFailuresAndOmitsClusterUnlessAllowed(t *testing.T) {
 	s, _ := newSystem(t, nil, map[string]string{"uname": "Linux\n"})
 	for _, cluster := range []bool{false, true} {
 		text := testutil.Value(s.Report(t.Context(), cluster))(t)
-		same(t, true, strings.Contains(text, "# uname -a\nLinux\n") && strings.Contains(text, "# lsblk\nfailed: "))
-		same(t, cluster, strings.Contains(text, "sauh cluster status"))
+		wantEqual(t, true, strings.Contains(text, "# uname -a\nLinux\n") && strings.Contains(text, "# lsblk\nfailed: "))
+		wantEqual(t, cluster, strings.Contains(text, "sauh cluster status"))
 	}
 }

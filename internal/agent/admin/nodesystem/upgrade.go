@@ -151,7 +151,7 @@ func (s *System) Outdated() (reboot string, guests bool) {
 		}
 	}
 	const tick = 10 * time.Millisecond
-	ticks, _ := sys.ProcessStart(1) // a lab node boots later than its kernel
+	ticks, _ := sys.ProcessStart(1) // a simulated node in a container boots later than its kernel
 	booted := time.Now().Add(time.Duration(ticks)*tick - sys.BootTime())
 	kernels, _ := filepath.Glob(s.path("boot/vmlinuz-*"))
 	for _, kernel := range kernels {

@@ -38,13 +38,13 @@ type cluster struct {
 	hook  *notifytest.Webhook
 	url   string
 
-	nodes    sync.Map // by name: *node
-	noQuorum atomic.Bool
-	findings atomic.Pointer[[]doctor.Finding]
-	alarm    atomic.Bool
-	examined atomic.Int64
-	relayed  atomic.Int64
-	markers  int
+	nodes     sync.Map // by name: *node
+	noQuorum  atomic.Bool
+	findings  atomic.Pointer[[]doctor.Finding]
+	alarm     atomic.Bool
+	examined  atomic.Int64
+	relayed   atomic.Int64
+	sentinels int
 }
 
 type node struct {
@@ -162,7 +162,8 @@ func (n *node) add(typ, name string, settings ...string) {
 	n.edit(func(c *core.Config) error { return c.Add(entry(typ, name, settings...)) })
 }
 
-// configure routes everything to the cluster's webhook, and waits until a node has become the sender.
+// configure routes everything to the cluster's webhook, and waits until a node has become the sender, the one that
+// delivers notifications.
 func (c *cluster) configure(n *node) {
 	n.add(core.TypeWebhook, "hook", "method", "post", "url", c.url, "body", b64("{{ title }}"))
 	n.add(core.TypeMatcher, "all", "target", "hook")
@@ -180,14 +181,15 @@ func (c *cluster) titles() (titles []string) {
 	return titles
 }
 
-// expect waits for these notifications, and then sends a marker through the queue to show that no others follow.
+// expect waits for these notifications, and then sends a sentinel notification through the queue to show that no others
+// follow.
 func (c *cluster) expect(n *node, want ...string) {
 	c.t.Helper()
 	isMarker := func(title string) bool { return strings.Contains(title, "job 999-") }
 	received := func() []string { return slices.Sorted(slices.Values(slices.DeleteFunc(c.titles(), isMarker))) }
 	testutil.Eventually(c.t, "the notifications arrive", func() bool { return len(received()) >= len(want) })
-	c.markers++
-	marker := fmt.Sprintf("999-%d", c.markers)
+	c.sentinels++
+	marker := fmt.Sprintf("999-%d", c.sentinels)
 	c.failReplication(marker)
 	testutil.Eventually(c.t, "the marker arrives", func() bool {
 		return slices.Contains(c.titles(), "Replication job "+marker+" failed")

@@ -11,8 +11,8 @@ import (
 	core "sauh.dev/sauh/internal/core/notify"
 )
 
-// Post adds a notification about an event to the sender's queue. It needs quorum if a matcher selects the notification.
-// After an error, the caller should retry.
+// Post adds a notification about an event to the queue of the sender, the one node that delivers notifications. It
+// needs quorum if a matcher selects the notification. After an error, the caller should retry.
 func (s *Service) Post(ctx context.Context, n core.Notification) error {
 	c, err := s.NotificationConfig()
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 )
 
 // protectionReports evaluates the HA verdict, that is, whether HA could recover each guest, if that is due. Only the
-// sender calls it.
+// sender, the one node that delivers notifications, calls it.
 func (l *loop) protectionReports(ctx context.Context, snap storecache.Snapshot, now time.Time) []core.Report {
 	if now.Sub(l.lastVerdictCheck) < l.Timing.Verdict {
 		return nil

@@ -17,8 +17,8 @@ import (
 	core "sauh.dev/sauh/internal/core/notify"
 )
 
-// watchVerdict runs two nodes in simulated time, with one HA guest on n1. The target's program does not exist, so each
-// notification stays in the queue.
+// watchVerdict runs two nodes in simulated time, with one HA-managed guest on n1. verdict says whether HA could recover
+// that guest. The target's program does not exist, so each notification stays in the queue.
 func watchVerdict(t *testing.T, verdict string) (c *cluster, route func(), queued func() int, checks *atomic.Int64) {
 	c, checks = &cluster{t: t, mem: mem.New()}, new(atomic.Int64)
 	st := c.mem.Open("test")

@@ -22,7 +22,7 @@ import (
 
 const (
 	storeTimeout = 10 * time.Second
-	// doctorTimeout exceeds the time that doctor waits for a node.
+	// doctorTimeout exceeds the time that `sauh doctor`, the cluster's diagnostic check, waits for a node.
 	doctorTimeout = time.Minute
 )
 
@@ -50,8 +50,8 @@ type loop struct {
 	outage outage
 }
 
-// Run does this node's part until ctx is done: it publishes its alarms, replaces a sender that has failed, and sends
-// notifications while it is the sender.
+// Run does this node's part until ctx is done. It publishes the node's alarms about guests that ran twice, replaces a
+// failed sender (the one node that delivers notifications), and delivers notifications while this node is the sender.
 func (s *Service) Run(ctx context.Context) {
 	l := &loop{Service: s, finished: make(chan func()), sending: map[string]bool{}, senderSeen: time.Now()}
 	l.planned = core.Planned{}

@@ -320,7 +320,8 @@ func (s *Service) Switch(to model.Node) error {
 	return nil
 }
 
-// RecordMove implements api.NodeAddresses.
+// RecordMove implements api.NodeAddresses. It records the new addresses of another node, which is unreachable at its
+// old ones.
 func (s *Service) RecordMove(ctx context.Context, node string, r api.AddressChange) (api.AddressResult, error) {
 	n, err := s.roster().Node(node)
 	if err != nil {

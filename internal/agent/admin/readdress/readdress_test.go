@@ -29,8 +29,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// world is what n1 of two nodes depends on and changes.
-type world struct {
+// environment is the state that n1, one of two nodes, depends on and changes.
+type environment struct {
 	Assigned, Certified, Forgotten, Redirected []string
 	URLs                                       map[string][]string
 	Restarts                                   int
@@ -48,7 +48,7 @@ type node struct {
 	stop  func()
 
 	mu sync.Mutex
-	w  world
+	w  environment
 }
 
 func newNode(t *testing.T) *node {
@@ -56,7 +56,7 @@ func newNode(t *testing.T) *node {
 	n := &node{Store: mem.New().Open("n1"), t: t, stop: func() {}}
 	n.paths = nodeconfig.Paths{State: dir, Config: filepath.Join(dir, "agent.json")}
 	self := model.Node{Name: "n1", Mgmt: "10.0.1.1", Cluster: "10.0.2.1"}
-	n.w = world{
+	n.w = environment{
 		Assigned: self.Addresses(), URLs: map[string][]string{"n1": etcd.PeerURLs(self.Addresses(), 0), "n2": nil},
 	}
 	n.put(model.NodePrefix+"n1", state.MustJSON(self))
@@ -87,27 +87,27 @@ func (n *node) put(key string, value []byte) {
 	synctest.Wait()
 }
 
-// with changes the world, and returns it.
-func (n *node) with(change func(w *world)) world {
+// editEnv changes the environment, and returns a copy of it.
+func (n *node) editEnv(change func(w *environment)) environment {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	change(&n.w)
 	return n.w
 }
 
-func (n *node) now() world { return n.with(func(*world) {}) }
+func (n *node) env() environment { return n.editEnv(func(*environment) {}) }
 
-// start runs a new agent, until it has nothing left to do.
+// start runs the service as a restarted agent would, until it has nothing left to do.
 func (n *node) start() {
 	n.stop()
 	n.Service = readdress.New(readdress.Deps{
 		Node: "n1", Paths: n.paths, Log: slog.New(slog.DiscardHandler), Store: n, Cache: n.cache, Machine: n,
-		Online:      func(string) bool { return !n.now().offline },
-		Tasks:       func(context.Context) ([]model.Task, error) { return n.now().tasks, nil },
-		Certify:     func(a []string) error { n.with(func(w *world) { w.Certified = a }); return nil },
-		Redirect:    func(_ string, a []string) error { n.with(func(w *world) { w.Redirected = a }); return nil },
-		CephClients: func(time.Time) bool { return n.now().cephClients },
-		Restart:     func() { n.with(func(w *world) { w.Restarts++ }) },
+		Online:      func(string) bool { return !n.env().offline },
+		Tasks:       func(context.Context) ([]model.Task, error) { return n.env().tasks, nil },
+		Certify:     func(a []string) error { n.editEnv(func(w *environment) { w.Certified = a }); return nil },
+		Redirect:    func(_ string, a []string) error { n.editEnv(func(w *environment) { w.Redirected = a }); return nil },
+		CephClients: func(time.Time) bool { return n.env().cephClients },
+		Restart:     func() { n.editEnv(func(w *environment) { w.Restarts++ }) },
 	})
 	ctx, cancel := context.WithCancel(n.t.Context())
 	var wg sync.WaitGroup
@@ -116,18 +116,18 @@ func (n *node) start() {
 	time.Sleep(time.Minute)
 }
 
-func (n *node) Quorate() bool         { return !n.now().noQuorum }
-func (n *node) Has(a netip.Addr) bool { return slices.Contains(n.now().Assigned, a.String()) }
+func (n *node) Quorate() bool         { return !n.env().noQuorum }
+func (n *node) Has(a netip.Addr) bool { return slices.Contains(n.env().Assigned, a.String()) }
 
-func (n *node) Reaches(context.Context, netip.Addr, netip.Addr) bool { return !n.now().unreachable }
+func (n *node) Reaches(context.Context, netip.Addr, netip.Addr) bool { return !n.env().unreachable }
 
 func (n *node) Forget(_ context.Context, a netip.Addr) error {
-	n.with(func(w *world) { w.Forgotten = append(w.Forgotten, a.String()) })
+	n.editEnv(func(w *environment) { w.Forgotten = append(w.Forgotten, a.String()) })
 	return nil
 }
 
 func (n *node) Members(context.Context) (all []etcd.Member, _ error) {
-	n.with(func(w *world) {
+	n.editEnv(func(w *environment) {
 		for name, urls := range w.URLs {
 			all = append(all, etcd.Member{ID: name, Name: name, PeerURLs: urls})
 		}
@@ -136,13 +136,16 @@ func (n *node) Members(context.Context) (all []etcd.Member, _ error) {
 }
 
 func (n *node) UpdateMember(_ context.Context, id string, urls []string) error {
-	n.with(func(w *world) { w.URLs[id] = urls })
+	n.editEnv(func(w *environment) { w.URLs[id] = urls })
 	return nil
 }
 
-func (n *node) assign(addresses ...string) { n.with(func(w *world) { w.Assigned = addresses }) }
+func (n *node) assign(addresses ...string) {
+	n.editEnv(func(w *environment) { w.Assigned = addresses })
+}
 
-// wantRecord compares a node's management address, cluster address and aliases, after a pause.
+// wantRecord compares a node's management address, cluster address and aliases (its former or announced addresses),
+// after a pause.
 func (n *node) wantRecord(name, want string) {
 	n.t.Helper()
 	time.Sleep(time.Minute)
@@ -163,7 +166,7 @@ func TestAddressChangeIsFullyAppliedAfterAgentRestart(t *testing.T) {
 		_, err = n.ChangeAddresses(t.Context(), r) // a repetition does not restart the agent again
 		testutil.Must(t, err)
 		n.wantRecord("n1", "10.0.1.11 10.0.2.1 10.0.1.1")
-		w := n.now()
+		w := n.env()
 		got := []any{w.Restarts, w.Certified, w.Forgotten, w.URLs["n1"]}
 		want := []any{
 			1,
@@ -179,9 +182,9 @@ func TestAddressChangeIsFullyAppliedAfterAgentRestart(t *testing.T) {
 			t.Errorf("agent.json: got %+v and %v", cfg, err)
 		}
 
-		n.with(func(w *world) { w.Assigned, w.cephClients = []string{"10.0.1.11", "10.0.2.1"}, true })
-		n.wantRecord("n1", "10.0.1.11 10.0.2.1 10.0.1.1") // fencing still needs it
-		n.with(func(w *world) { w.cephClients = false })
+		n.editEnv(func(w *environment) { w.Assigned, w.cephClients = []string{"10.0.1.11", "10.0.2.1"}, true })
+		n.wantRecord("n1", "10.0.1.11 10.0.2.1 10.0.1.1") // Ceph blocklist fencing still needs the old address
+		n.editEnv(func(w *environment) { w.cephClients = false })
 		n.wantRecord("n1", "10.0.1.11 10.0.2.1")
 	})
 }
@@ -193,7 +196,7 @@ func TestOldAddressIsDroppedIfAnotherNodeRecordsTheChangeFirst(t *testing.T) {
 		testutil.Must(t, state.EditRecord(t.Context(), n, "move", model.NodePrefix+"n1",
 			func([]byte) ([]byte, error) { return moved, nil }))
 		n.wantRecord("n1", "10.0.1.1 10.0.2.1")
-		if got := n.now().Forgotten; !slices.Contains(got, "10.0.1.99") {
+		if got := n.env().Forgotten; !slices.Contains(got, "10.0.1.99") {
 			t.Errorf("forgot %q", got)
 		}
 	})
@@ -222,9 +225,9 @@ func TestARefusedChangeLeavesTheNodeAsItWas(t *testing.T) {
 		"sauh ceph mon destroy":    {"10.0.1.11", monitors("10.0.1.1", "10.0.1.2")},
 		"--keep-old":               {"10.0.1.11", monitors("10.0.1.1")},
 		"is running tasks (qmigrate)": {"10.0.1.11", func(n *node) {
-			n.with(func(w *world) { w.tasks = []model.Task{{Type: "qmigrate"}} })
+			n.editEnv(func(w *environment) { w.tasks = []model.Task{{Type: "qmigrate"}} })
 		}},
-		"n2 does not answer": {"10.0.1.11", func(n *node) { n.with(func(w *world) { w.unreachable = true }) }},
+		"n2 does not answer": {"10.0.1.11", func(n *node) { n.editEnv(func(w *environment) { w.unreachable = true }) }},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNode(t)
@@ -236,7 +239,7 @@ func TestARefusedChangeLeavesTheNodeAsItWas(t *testing.T) {
 			n.assign("10.0.1.1", "10.0.2.1")
 			n.wantRecord("n1", "10.0.1.1 10.0.2.1")
 			ms, _ := nodeconfig.LoadMembership(n.paths.Membership())
-			if err == nil || !strings.Contains(err.Error(), want) || n.now().Restarts != 0 ||
+			if err == nil || !strings.Contains(err.Error(), want) || n.env().Restarts != 0 ||
 				ms.Node.Mgmt != "10.0.1.1" {
 				t.Errorf("got %v and %+v, want %q", err, ms.Node, want)
 			}
@@ -262,7 +265,7 @@ func TestAnEditedAddressIsAdoptedOnlyWhenItReplacesTheOldOne(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNode(t)
-			n.with(func(w *world) { w.Assigned, w.unreachable = append(c.assigned, "10.0.2.1"), true })
+			n.editEnv(func(w *environment) { w.Assigned, w.unreachable = append(c.assigned, "10.0.2.1"), true })
 			n.configure("10.0.1.11", c.age)
 			n.start()
 			n.start()
@@ -277,17 +280,17 @@ func TestAddressChangeOfOfflineNodeIsRecordedOnceQuorumReturns(t *testing.T) {
 		if _, err := n.RecordMove(t.Context(), "n2", r); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("an online node: got %v", err)
 		}
-		n.with(func(w *world) { w.offline, w.noQuorum = true, true })
+		n.editEnv(func(w *environment) { w.offline, w.noQuorum = true, true })
 		got, err := n.RecordMove(t.Context(), "n2", r)
-		if err != nil || !got.LocalOnly || len(n.now().Redirected) != 2 || len(n.Moved()) != 2 {
-			t.Errorf("without quorum: got %+v, %v, %v, %v", got, err, n.now().Redirected, n.Moved())
+		if err != nil || !got.LocalOnly || len(n.env().Redirected) != 2 || len(n.Moved()) != 2 {
+			t.Errorf("without quorum: got %+v, %v, %v, %v", got, err, n.env().Redirected, n.Moved())
 		}
 		n.wantRecord("n2", "10.0.1.2 10.0.2.2 10.0.1.20")
-		n.with(func(w *world) { w.noQuorum = false })
+		n.editEnv(func(w *environment) { w.noQuorum = false })
 		_, err = n.RecordMove(t.Context(), "n2", r)
 		testutil.Must(t, err)
 		n.wantRecord("n2", "10.8.1.2 10.8.2.2 10.0.1.2 10.0.1.20 10.0.2.2")
-		if urls := n.now().URLs["n2"]; !slices.Contains(urls, "https://10.8.2.2:2380") {
+		if urls := n.env().URLs["n2"]; !slices.Contains(urls, "https://10.8.2.2:2380") {
 			t.Errorf("peer URLs of n2: %v", urls)
 		}
 	})

@@ -93,7 +93,7 @@ func (s *Source) Node(name string) (model.Node, bool) {
 }
 
 // Attempt is a recovery or restore that has changed nothing yet. It prepares a new generation of the cluster: a new
-// store, in which this node is the only voter.
+// etcd store, in which this node is the only voter.
 type Attempt struct {
 	*Source
 	// Self is this node's record in the new generation.
@@ -111,7 +111,7 @@ type Attempt struct {
 	// Heartbeat reports whether a node has sent a heartbeat within a lease; nil without a store.
 	Heartbeat func(node string) bool
 
-	newest    generation.Generation // the newest generation found in the markers on the shared storages
+	newest    generation.Generation // the newest generation that has written its marker to a shared storage
 	responses map[string]Status     // the last response of each node
 	outdated  bool                  // a node that responds has a newer configuration
 }

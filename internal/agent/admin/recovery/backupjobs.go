@@ -7,9 +7,9 @@ import (
 	"sauh.dev/sauh/internal/core/vzdump"
 )
 
-// pausedJobs returns jobs.cfg with the backup jobs disabled, and a warning if that changes it. Only a restore disables
-// them: the original cluster may still use their storages, and the guests may have no disks yet. In both cases, a run
-// would prune backups that are needed.
+// pausedJobs returns jobs.cfg with the backup jobs disabled, and a warning if that changes it. Only a restore from a
+// backup disables them: the original cluster may still use their storages, and the guests may have no disks yet. In
+// both cases, a run would prune backups that are needed.
 func (a *Attempt) pausedJobs() (file []byte, warning string) {
 	kv, _ := a.snap.Get(backupjobs.JobsKey)
 	jobs, err := vzdump.ParseJobs(kv.Value)

@@ -31,9 +31,10 @@ func (w *Watcher) kill(id model.VMID) (killed bool, err error) {
 	return killed, nil
 }
 
-// stopSharedGuests kills this node's guests that can write to shared storage. It is called once a later generation has
-// superseded the node's. It does nothing if the recovery named the node as a survivor, because the new generation then
-// knows that the guests are here. The caller kills the guests that the guard protects.
+// stopSharedGuests kills this node's guests that can write to shared storage. It is called once a later generation, a
+// cluster rebuilt by a recovery or restore, has superseded the node's. It does nothing if the recovery named the node
+// as a survivor, because the new generation then knows that the guests are here. The caller kills the HA-managed
+// guests.
 func (w *Watcher) stopSharedGuests() {
 	if slices.Contains(w.Successor().Survivors, w.Node) {
 		return
@@ -57,17 +58,18 @@ func (w *Watcher) stopSharedGuests() {
 	}
 }
 
-// GuardState is the guard's state before the node's first lease renewal in a new generation.
+// GuardState is the state of the guard, the daemon that freezes HA-managed guests when the node's lease expires, before
+// the node's first lease renewal in a new generation. The epoch is a counter that rises each time the node is fenced.
 type GuardState struct {
 	Epoch uint64
-	// Protects reports whether the guard protects a guest, which may therefore be frozen.
+	// Protects reports whether a guest is registered with the guard, and may therefore be frozen.
 	Protects func(model.VMID) bool
 }
 
 // TakeOver claims the storages for a generation that this node has just installed, and stops the node's guests that the
 // earlier generation may have run elsewhere. It must complete before the node renews its lease, which resumes frozen
 // guests. It can be repeated.
-func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded GuardState, logf guest.Logf) error {
+func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guardState GuardState, logf guest.Logf) error {
 	snap := w.Cache.Snapshot()
 	own, err := generationIn(snap)
 	if err != nil {
@@ -97,11 +99,11 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded GuardState, 
 		}
 		for _, name := range b.writtenBy(g.Config.Disks()) {
 			_, checked := fences[name]
-			if guarded.Protects(g.ID) && (!checked || p.EarlierRelease && !b.hasFiles(name)) {
+			if guardState.Protects(g.ID) && (!checked || p.EarlierRelease && !b.hasFiles(name)) {
 				why = "storage " + name + " cannot show whether a lost node has taken it over"
 			}
 		}
-		if guarded.Protects(g.ID) && (unreadable != nil || g.Err != nil) {
+		if guardState.Protects(g.ID) && (unreadable != nil || g.Err != nil) {
 			why = "its storages are unknown"
 		}
 		if why == "" {
@@ -113,7 +115,7 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded GuardState, 
 			logf("WARN: stopped guest %s, because %s", g.ID, why)
 		}
 	}
-	return w.setEpoch(ctx, own, guarded, slices.Max(slices.AppendSeq([]uint64{0}, maps.Values(fences))), logf)
+	return w.setEpoch(ctx, own, guardState, slices.Max(slices.AppendSeq([]uint64{0}, maps.Values(fences))), logf)
 }
 
 // firstWriteTimeout is how long a new single-member store may take to elect its leader and accept a write.
@@ -121,7 +123,7 @@ const firstWriteTimeout = 15 * time.Second
 
 // setEpoch keeps the node's epoch, so that the guard resumes its guests, or raises it, so that the guard kills them.
 func (w *Watcher) setEpoch(
-	ctx context.Context, own generation.Generation, guarded GuardState, markerEpoch uint64, logf guest.Logf,
+	ctx context.Context, own generation.Generation, guardState GuardState, markerEpoch uint64, logf guest.Logf,
 ) error {
 	key := model.LivePrefix + w.Node
 	return state.RetryNoQuorum(ctx, w.Profile.Stretch(firstWriteTimeout), func() error {
@@ -130,7 +132,7 @@ func (w *Watcher) setEpoch(
 			return err
 		}
 		live := rec.Value
-		live.Epoch = max(live.Epoch, guarded.Epoch)
+		live.Epoch = max(live.Epoch, guardState.Epoch)
 		if !generation.MayResume(live.Epoch, markerEpoch) {
 			live.Epoch = max(own.FirstEpoch(), markerEpoch)
 			logf("WARN: the lost nodes had fenced this node, so its HA-managed guests are restarted")

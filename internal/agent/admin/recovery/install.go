@@ -19,7 +19,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Pending is a new generation that is not running on this node yet. The steps, and what a crash after each leaves:
+// Pending is a new generation (the cluster with a rebuilt etcd store) that is not running on this node yet. The steps,
+// and what a crash after each leaves:
 //
 //  1. [Attempt.Stage] builds the new store beside the present one. The node is unchanged.
 //  2. [Pending.Commit] writes the journal. From here on, the next start of the agent completes the recovery.
@@ -32,7 +33,8 @@ type Pending struct {
 	CA   []byte `json:"ca,omitempty"`
 	Cert []byte `json:"cert,omitempty"`
 	Key  []byte `json:"key,omitempty"`
-	// EarlierRelease means that a lost node ran a release that may write no fence markers to storages without files.
+	// EarlierRelease means that a lost node ran a release that may write fence markers (records on shared storage that
+	// tell a node that it was fenced) only to file-based storages.
 	EarlierRelease bool `json:"earlier_release,omitempty"`
 }
 
@@ -70,8 +72,8 @@ func (a *Attempt) Stage(ctx context.Context, paths nodeconfig.Paths, log *slog.L
 	if err := os.RemoveAll(staged(paths)); err != nil {
 		return nil, err
 	}
-	// With another token, the two stores refuse each other's members. Revisions continue above the first epoch, because
-	// a joining node takes its epoch from the revision of its record.
+	// With another cluster token, the two stores refuse each other's members. Revisions continue above the generation's
+	// first epoch (the nodes' fencing counter), because a joining node takes its epoch from the revision of its record.
 	err := etcd.Seed(ctx, etcd.Config{
 		Name: self.Name, DataDir: staged(paths), Addresses: self.Addresses(), Slowdown: a.Profile.Slowdown,
 		Token: fmt.Sprintf("%s-%d-%s", a.Cluster.UUID, g.Number, g.Node), Logger: log,

@@ -109,7 +109,8 @@ func (b sharedMarkers) write(ctx context.Context, name, marker string, value []b
 	return s.SetMarker(ctx, marker, value)
 }
 
-// claims reads a storage's generation markers. With such a marker, a generation claims the storage for its guests.
+// claims reads a storage's generation markers. With such a marker, a generation (the cluster as rebuilt by one recovery
+// or restore) claims the storage for its guests.
 func (b sharedMarkers) claims(ctx context.Context, name string) ([]generation.Marker, error) {
 	values, err := b.read(ctx, name, b.claimPrefix())
 	if err != nil {
@@ -132,11 +133,12 @@ func (b sharedMarkers) claim(ctx context.Context, name string, m generation.Mark
 	return b.write(ctx, name, fmt.Sprintf("%s%d-%s", b.claimPrefix(), m.Number, m.Node), state.MustJSON(m))
 }
 
-// fencedAt returns the epoch in a node's fence marker, 0 if there is none.
+// fencedAt returns the epoch in a node's fence marker, 0 if there is none. Like SBD's poison pill, a fence marker tells
+// a node that it was fenced. The epoch is a counter that rises with each fencing.
 func (b sharedMarkers) fencedAt(ctx context.Context, name, node string) (uint64, error) {
 	marker := fenceGroup + b.nameOf(node)
 	values, err := b.read(ctx, name, marker)
-	epoch, _ := lease.ParseFenceMarker(values[marker]) // the guard, too, ignores what it cannot parse
+	epoch, _ := lease.ParseFenceMarker(values[marker]) // the node's self-fencing daemon also ignores an invalid marker
 	return epoch, err
 }
 

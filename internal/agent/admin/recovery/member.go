@@ -17,7 +17,8 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// Member has the components of a running cluster member that a change of generation uses.
+// Member has the components of a running cluster member that are needed to start or leave a generation, that is, the
+// cluster with one particular etcd store.
 type Member struct {
 	*Watcher
 	Release    string // Sauh's version
@@ -48,14 +49,14 @@ func (m *Member) Complete(ctx context.Context, logf guest.Logf) error {
 	if p == nil {
 		return err
 	}
-	// If the guard does not respond, assume that any guest may be frozen.
-	guarded := GuardState{Protects: func(model.VMID) bool { return true }}
+	// If the guard (the node's self-fencing daemon) does not respond, assume that it may have frozen any guest.
+	guardState := GuardState{Protects: func(model.VMID) bool { return true }}
 	if m.Liveness.Refresh(ctx) == nil {
 		status, _ := m.Liveness.Status()
 		groups := m.Liveness.Guarded()
-		guarded = GuardState{Epoch: status.Epoch, Protects: func(id model.VMID) bool { return groups[id.String()] }}
+		guardState = GuardState{Epoch: status.Epoch, Protects: func(id model.VMID) bool { return groups[id.String()] }}
 	}
-	err = m.TakeOver(ctx, p, guarded, logf)
+	err = m.TakeOver(ctx, p, guardState, logf)
 	if m.Successor() != nil { // another node was recovered at the same time
 		m.Liveness.KillAll(ctx)
 	}

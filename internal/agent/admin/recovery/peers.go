@@ -25,8 +25,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// StatusQuery asks a node for its [Status]. It is sent without a certificate, because nodes of different generations do
-// not accept each other's. The UUID keeps outsiders from getting a response.
+// StatusQuery asks a node for its [Status]. It is sent without a certificate, because nodes of different generations
+// (the cluster before and after a recovery or restore) do not accept each other's. The UUID keeps outsiders from
+// getting a response.
 type StatusQuery struct {
 	Cluster string `json:"cluster"` // UUID
 }

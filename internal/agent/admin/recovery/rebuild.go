@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/replica"
 )
 
-// next returns the generation that the attempt starts at the time now.
+// next returns the generation, the identity of the rebuilt cluster, that the attempt starts at the time now.
 func (a *Attempt) next(now time.Time) generation.Generation {
 	newest, epoch := a.generation, uint64(max(a.Dump.Revision, 0))
 	if a.newest.After(newest) {

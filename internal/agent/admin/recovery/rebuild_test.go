@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// clusterWith returns the dump of a cluster of one node, with further keys and values.
+// clusterWith returns the configuration dump of a cluster of one node, with further keys and values.
 func clusterWith(t *testing.T, keys map[string]string) (d dump.Dump) {
 	ca := testutil.Value(certs.NewCA("demo", time.Now()))(t)
 	d.Cluster = "demo"
@@ -35,8 +35,8 @@ func clusterWith(t *testing.T, keys map[string]string) (d dump.Dump) {
 	return d
 }
 
-// rebuilt passes d through a file, and returns the attempt and the files of its new store.
-func rebuilt(t *testing.T, d dump.Dump, restore bool) (*Attempt, func(key string) []byte) {
+// rebuild saves and reloads d, and returns the recovery attempt and a function that reads a key of its new store.
+func rebuild(t *testing.T, d dump.Dump, restore bool) (*Attempt, func(key string) []byte) {
 	d = testutil.Value(dump.Read(bytes.NewReader(testutil.Value(encode(d))(t).Data)))(t)
 	a := &Attempt{Source: testutil.Value(NewSource(d))(t), Self: model.Node{Name: "n1"}, Restore: restore}
 	kvs := a.records(generation.Generation{})
@@ -48,10 +48,10 @@ func TestARestoreDisablesTheBackupJobsAndARecoveryDoesNot(t *testing.T) {
 	const jobs = "vzdump: nightly\n\tschedule 21:00\n\texclude 100\n\tstorage repo\n\n" +
 		"vzdump: off\n\tschedule 22:00\n\tenabled 0\n\tvmid 100\n\n" + sync
 	d := clusterWith(t, map[string]string{backupjobs.JobsKey: jobs})
-	if _, file := rebuilt(t, d, false); string(file(backupjobs.JobsKey)) != jobs {
+	if _, file := rebuild(t, d, false); string(file(backupjobs.JobsKey)) != jobs {
 		t.Errorf("after a recovery:\n%s", file(backupjobs.JobsKey))
 	}
-	a, file := rebuilt(t, d, true)
+	a, file := rebuild(t, d, true)
 	got := file(backupjobs.JobsKey)
 	all := testutil.Value(vzdump.ParseJobs(got))(t).Jobs()
 	if len(all) != 2 || all[0].Enabled || all[1].Enabled || all[0].Err != nil || !bytes.HasSuffix(got, []byte(sync)) {
@@ -74,7 +74,7 @@ func TestRestoreWithoutSecretsLocksOutUsersWithASecondFactor(t *testing.T) {
 	earlier := current
 	earlier.KVs = slices.DeleteFunc(slices.Clone(current.KVs), func(kv store.KV) bool { return kv.Key == factorsKey })
 	for want, d := range map[string]dump.Dump{"ann@corp, eve@pve": current, "ann@corp, bob@corp, root@pam": earlier} {
-		a, file := rebuilt(t, d, true)
+		a, file := rebuild(t, d, true)
 		factors := testutil.Value(access.ParseFactors(file(factorsKey)))(t)
 		var locked []string
 		for _, user := range users {

@@ -31,8 +31,8 @@ type Deps struct {
 	Self func(ctx context.Context, name string) (model.Node, error)
 	// Profile returns the lease profile of a cluster.
 	Profile func(model.Cluster) (lease.Params, error)
-	// Replace stops the member old, which is nil if none runs, and starts the new generation. It returns when guests
-	// can start. If it returns ErrChanged, it has changed nothing.
+	// Replace stops the member old, which is nil if none runs, and starts the new generation: the cluster with its
+	// rebuilt etcd store. It returns when guests can start. If it returns ErrChanged, it has changed nothing.
 	Replace func(ctx context.Context, old *Member, p *Pending, logf guest.Logf) error
 }
 

@@ -38,7 +38,8 @@ const (
 
 	snapshotSuffix = ".gz"
 	timeLayout     = "20060102T150405Z"
-	// beforeRecovery is the node's configuration from before the last change of generation. It does not expire.
+	// beforeRecovery names the snapshot of the node's configuration from before the last recovery or restore. It does
+	// not expire.
 	beforeRecovery = "before-recovery"
 )
 
@@ -187,7 +188,7 @@ func DeleteCopies(p nodeconfig.Paths, uuid string) error {
 	return errors.Join(err, os.RemoveAll(OldStore(p)), discard(p))
 }
 
-// SaveBeforeRecovery keeps the configuration that a new generation is about to replace on this node.
+// SaveBeforeRecovery keeps the configuration that a recovery or restore is about to replace on this node.
 func (s Snapshots) SaveBeforeRecovery(d dump.Dump) error { return dump.Save(s.path(beforeRecovery), d) }
 
 // List returns the snapshots, the newest first.
@@ -237,8 +238,8 @@ func (s Snapshots) Load(name string) (dump.Dump, error) {
 	return dump.Load(s.path(name))
 }
 
-// Newest returns the intact snapshot of a cluster with the highest revision. Revisions grow across generations, and
-// unlike times they do not depend on a clock.
+// Newest returns the intact snapshot of a cluster with the highest revision. Revisions keep growing across recoveries
+// and restores, and unlike times they do not depend on a clock.
 func (s Snapshots) Newest(uuid string) (dump.Dump, error) {
 	list, err := s.List()
 	if err != nil {

@@ -43,7 +43,8 @@ type WatcherDeps struct {
 	IsMember func(*x509.Certificate) error
 }
 
-// Watcher claims the shared storages for the node's generation, and detects a later generation, which supersedes it.
+// Watcher claims the shared storages for the node's generation, and detects a later generation, which supersedes it. A
+// generation is the cluster with one particular etcd store; each recovery or restore starts a new one.
 //
 // A generation claims a storage by writing a marker to it. It then waits for earlier generations to notice the marker
 // and stop their guests, and rewrites the marker as "settled". Only then may its guests start on the storage.
@@ -54,12 +55,12 @@ type Watcher struct {
 	superseded    chan struct{}
 	successor     atomic.Pointer[generation.Generation]
 	pollInFlight  sync.Map // the storages with a poll in progress
-	writtenFences sync.Map // the fence markers that this agent has written
+	writtenFences sync.Map // the fence markers (like SBD's poison pills) that this agent has written
 
-	mu             sync.Mutex
-	claimSeenSince map[string]time.Time // by storage: since when the generation's unsettled marker was in every read
-	settled        map[string]bool
-	rivals         []model.Node // the records of the nodes that ran in another generation at the last poll
+	mu                 sync.Mutex
+	claimSeenSince     map[string]time.Time // by storage: since when the generation's unsettled marker was in every read
+	settled            map[string]bool
+	inOtherGenerations []model.Node // the records of the nodes that ran in another generation at the last poll
 }
 
 // NewWatcher returns a new [Watcher]. It starts nothing.
@@ -206,14 +207,15 @@ func (w *Watcher) pollNodes(ctx context.Context, nodes []model.Node) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.rivals = rivals
+	w.inOtherGenerations = rivals
 }
 
-// Rivals lists the nodes that ran as members of another generation at the last poll, and have not joined since.
+// NodesInOtherGenerations lists the nodes that ran as members of another generation at the last poll, and have not
+// joined since.
 func (w *Watcher) Rivals() (names []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, n := range w.rivals {
+	for _, n := range w.inOtherGenerations {
 		if now, err := (state.Roster{Cache: w.Cache}).Node(n.Name); err != nil || now.Lost || !n.Lost {
 			names = append(names, n.Name)
 		}
@@ -290,8 +292,8 @@ func (w *Watcher) recordStep(name string, step generation.Step, err error) {
 }
 
 // dropStaleFence resets a fence marker for this node that an earlier generation left on a storage which was unavailable
-// during the recovery. Otherwise, the next time the guard freezes its guests, it would conclude that the node was
-// fenced.
+// during the recovery. Otherwise the guard (the node's self-fencing daemon) would conclude that the node was fenced,
+// the next time it freezes the node's guests.
 func (w *Watcher) dropStaleFence(ctx context.Context, b sharedMarkers, name string) {
 	fenced, err := b.fencedAt(ctx, name, w.Node)
 	if epoch, valid := w.Lease.Valid(); err == nil && valid && fenced > epoch {

@@ -22,7 +22,8 @@ import (
 
 func TestMain(m *testing.M) { agenttest.Main(m) }
 
-// nodeOn returns a node of a generation whose storage nas is dir.
+// nodeOn returns a node whose storage nas is dir. It belongs to the generation g; each cluster recovery starts a new
+// generation.
 func nodeOn(t *testing.T, dir string, g generation.Generation) *agenttest.Node {
 	n := agenttest.NewNode(t)
 	n.Put(state.StorageCfgKey, "dir: nas\n\tpath "+dir+"\n\tcontent images\n\tshared 1\n")
@@ -64,7 +65,8 @@ func TestRecoveredClusterDelaysStartsAndOldGenerationCannotStart(t *testing.T) {
 	deps := recovered.Member.Generation.WatcherDeps
 	deps.Profile.Lease = 10 * time.Millisecond
 	testutil.Must(t, admit(t.Context(), t, recovered, recovery.NewWatcher(deps), t.Logf))
-	// With the hour-long lease, this returns only because the marker says that the wait is over.
+	// With the hour-long lease, this returns only because the generation's marker on the storage says that the wait is
+	// over.
 	testutil.Must(t, admit(t.Context(), t, recovered, recovered.Member.Generation, t.Logf))
 
 	testutil.Must(t, os.RemoveAll(dir))
@@ -101,8 +103,8 @@ func TestFrozenGuestsResumeOnlyIfNoLostNodeCanHaveRunThem(t *testing.T) {
 			kill := n.FakeCgroup("100", "cgroup.kill", "")
 			testutil.Must(t, c.fault(n, dir))
 			n.Sync()
-			guarded := recovery.GuardState{Epoch: 7, Protects: func(model.VMID) bool { return true }}
-			testutil.Must(t, n.Member.Generation.TakeOver(t.Context(), new(recovery.Pending), guarded, t.Logf))
+			guardState := recovery.GuardState{Epoch: 7, Protects: func(model.VMID) bool { return true }}
+			testutil.Must(t, n.Member.Generation.TakeOver(t.Context(), new(recovery.Pending), guardState, t.Logf))
 			killed := len(testutil.Value(os.ReadFile(kill))(t)) > 0
 			if epoch := n.Live().Epoch; epoch != c.epoch || killed != c.wantsKill {
 				t.Errorf("the epoch is %d and killed is %v, want %d and %v", epoch, killed, c.epoch, c.wantsKill)

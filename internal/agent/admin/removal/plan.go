@@ -32,7 +32,7 @@ func (s *Service) PlanRemoval(_ context.Context, node string) (api.NodeRemoval, 
 	return plan, nil
 }
 
-// Orphans implements api.Removal.
+// Orphans implements api.Removal. It lists the guests whose nodes were removed from the cluster.
 func (s *Service) Orphans(context.Context) ([]api.OrphanedGuest, error) {
 	snap := s.Cache.Snapshot()
 	var out []api.OrphanedGuest

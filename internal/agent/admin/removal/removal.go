@@ -196,8 +196,8 @@ func (s *Service) lastSeen(node string) (at time.Duration) {
 }
 
 func isProtectedOn(snap storecache.Snapshot, id model.VMID, node string) bool {
-	// A protection record states that a node's guard freezes the guest when the lease expires. A record that cannot be
-	// decoded counts as not protected.
+	// A protection record states that a node's guard (its self-fencing daemon) freezes the guest when the lease
+	// expires. A record that cannot be decoded counts as not protected.
 	protected, _ := storecache.Get[model.Protected](snap, model.ProtectedPrefix+id.String())
 	return protected.Value.Node == node
 }

@@ -23,35 +23,35 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// lost is n1 in a cluster whose node n2 has been unresponsive for a minute. n2 owns guest 300, which n1 has a replica
-// of.
-type lost struct {
+// fixture is n1 in a cluster whose node n2 has been unresponsive for a minute. n2 owns guest 300, which n1 has a
+// replica of.
+type fixture struct {
 	*agenttest.Node
 	seen *agenttest.LastSeen
 }
 
-func newLost(t *testing.T) lost {
+func newFixture(t *testing.T) fixture {
 	n, seen, _ := agenttest.NewFailoverNode(t)
 	n.Member.Removal.Liveness, n.Member.Removal.TakeoverDelay = seen, 0
 	n.Member.Removal.RemoveNode = n.Member.Membership.DropNode
-	return lost{n, seen}
+	return fixture{n, seen}
 }
 
-func (n lost) remove() error {
+func (n fixture) remove() error {
 	defer n.Sync()
 	return n.Run(n.Member.Removal.ForceRemove(n.T.Context(), "n2"))
 }
 
-func (n lost) restore(id model.VMID, r api.RestoreOrphanRequest) error {
+func (n fixture) restore(id model.VMID, r api.RestoreOrphanRequest) error {
 	return n.Run(n.Member.Removal.RestoreOrphan(n.T.Context(), id, r))
 }
 
-func (n lost) orphans() []api.OrphanedGuest {
+func (n fixture) orphans() []api.OrphanedGuest {
 	return testutil.Value(n.Member.Removal.Orphans(n.T.Context()))(n.T)
 }
 
 // addShared gives n2 a guest with a disk on shared storage, and returns the storage's directory and the volume.
-func (n lost) addShared(id model.VMID) (dir, volume string) {
+func (n fixture) addShared(id model.VMID) (dir, volume string) {
 	name := "nas" + id.String()
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\n")
 	dir = n.Storage(name, "\tshared 1\n")
@@ -64,9 +64,9 @@ func (n lost) addShared(id model.VMID) (dir, volume string) {
 }
 
 func TestRemovalRefusesLiveNodeAndWaitsAfterItsLastHeartbeat(t *testing.T) {
-	n := newLost(t)
+	n := newFixture(t)
 	removal := n.Member.Removal
-	removal.TakeoverDelay = time.Minute // as long as the node has not renewed
+	removal.TakeoverDelay = time.Minute // equal to the time since the node's last renewal
 	removal.LivenessSignals = func(string) []fence.Sign {
 		return []fence.Sign{{Kind: fence.Heartbeat, At: sys.BootTime()}}
 	}
@@ -83,7 +83,7 @@ func TestRemovalRefusesLiveNodeAndWaitsAfterItsLastHeartbeat(t *testing.T) {
 }
 
 func TestAnInterruptedRemovalOfThousandsOfGuestsContinues(t *testing.T) {
-	n := newLost(t)
+	n := newFixture(t)
 	for first := model.VMID(1000); first < 3000; first += 500 {
 		var txn store.Txn
 		for id := first; id < first+500; id++ {
@@ -106,7 +106,7 @@ func TestAnInterruptedRemovalOfThousandsOfGuestsContinues(t *testing.T) {
 		}
 		return nil
 	})
-	refused(t, n.remove(), "run the command again")
+	wantRefusal(t, n.remove(), "run the command again")
 	if left := len(n.Member.Guests.Of("n2")); left == 0 || left+len(n.orphans()) != 2001 {
 		t.Fatalf("%d guests are left and %d are orphaned", left, len(n.orphans()))
 	}
@@ -119,10 +119,10 @@ func TestAnInterruptedRemovalOfThousandsOfGuestsContinues(t *testing.T) {
 }
 
 func TestRunningNodeIsNotRemoved(t *testing.T) {
-	n := newLost(t)
-	refused(t, n.Member.Membership.DropNode(t.Context(), "n2"), "`sauh cluster remove n2 --force`")
+	n := newFixture(t)
+	wantRefusal(t, n.Member.Membership.DropNode(t.Context(), "n2"), "`sauh cluster remove n2 --force`")
 	n.seen.Back = true
-	refused(t, n.remove(), "n2 is online")
+	wantRefusal(t, n.remove(), "n2 is online")
 	n.seen.Back = false
 	n.Store.OnTxn(func(txn store.Txn) error {
 		if strings.HasPrefix(txn.Then[0].Key, model.OrphanPrefix) {
@@ -130,14 +130,14 @@ func TestRunningNodeIsNotRemoved(t *testing.T) {
 		}
 		return nil
 	})
-	refused(t, n.remove(), "responding again")
+	wantRefusal(t, n.remove(), "responding again")
 	if len(n.orphans()) != 0 || n.Get(model.NodePrefix+"n2") == "" {
 		t.Error("a node that returned lost its guests or its membership")
 	}
 }
 
 func TestOnlyAGuestThatIsKnownToBeStoppedIsRestoredWithoutConfirmation(t *testing.T) {
-	n := newLost(t)
+	n := newFixture(t)
 	dir, _ := n.addShared(101)
 	n.addShared(102)
 	n.Put(model.ProtectedPrefix+"101", `{"node":"n2"}`)
@@ -149,20 +149,20 @@ func TestOnlyAGuestThatIsKnownToBeStoppedIsRestoredWithoutConfirmation(t *testin
 	if string(marker) != "4\n" || n.Get(model.ProtectedPrefix+"101") != "" {
 		t.Errorf("the fence marker is %q, and the protection %q", marker, n.Get(model.ProtectedPrefix+"101"))
 	}
-	refused(t, n.restore(102, api.RestoreOrphanRequest{AcceptLoss: true}), "--node-is-off")
+	wantRefusal(t, n.restore(102, api.RestoreOrphanRequest{AcceptLoss: true}), "--node-is-off")
 	testutil.Must(t, n.restore(102, api.RestoreOrphanRequest{NodeIsOff: true}))
 	if got := n.Get(model.GuestConfigKey("n1", 102)); got != want {
 		t.Errorf("the configuration is %q, want %q", got, want)
 	}
-	refused(t, n.restore(102, api.RestoreOrphanRequest{}), "is not orphaned")
+	wantRefusal(t, n.restore(102, api.RestoreOrphanRequest{}), "is not orphaned")
 }
 
 func TestOrphanRestoreKeepsDisksOnUnreachableSharedStorage(t *testing.T) {
-	n, force := newLost(t), api.RestoreOrphanRequest{AcceptLoss: true, NodeIsOff: true}
+	n, force := newFixture(t), api.RestoreOrphanRequest{AcceptLoss: true, NodeIsOff: true}
 	dir, _ := n.addShared(101)
 	testutil.Must(t, n.remove())
 	testutil.Must(t, os.RemoveAll(dir))
-	refused(t, n.restore(101, force), "`sauh storage set nas101 --disable`")
+	wantRefusal(t, n.restore(101, force), "`sauh storage set nas101 --disable`")
 
 	n.Put(state.StorageCfgKey,
 		strings.Replace(n.Get(state.StorageCfgKey), "\tshared 1\n", "\tshared 1\n\tdisable 1\n", 1))
@@ -173,13 +173,13 @@ func TestOrphanRestoreKeepsDisksOnUnreachableSharedStorage(t *testing.T) {
 }
 
 func TestARestoreSuggestsMountingALocalStorageAndCleansTheBootOrder(t *testing.T) {
-	n := newLost(t)
+	n := newFixture(t)
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\ndir: unmounted\n\tpath "+filepath.Join(t.TempDir(),
 		"none")+"\n\tcontent images\n")
 	n.Put(model.GuestConfigKey("n2", 101),
 		"boot: order=virtio0\nmemory: 64\nvirtio0: unmounted:101/vm-101-disk-0.raw\n")
 	testutil.Must(t, n.remove())
-	refused(t, n.restore(101, api.RestoreOrphanRequest{}), "mount or repair the storage")
+	wantRefusal(t, n.restore(101, api.RestoreOrphanRequest{}), "mount or repair the storage")
 	testutil.Must(t, n.restore(101, api.RestoreOrphanRequest{AcceptLoss: true}))
 	if got := n.Get(model.GuestConfigKey("n1", 101)); got != "memory: 64\n" {
 		t.Errorf("the configuration is %q", got)
@@ -187,7 +187,7 @@ func TestARestoreSuggestsMountingALocalStorageAndCleansTheBootOrder(t *testing.T
 }
 
 func TestNodeRemovalRotatesTicketSigningKeys(t *testing.T) {
-	n, now := newLost(t), time.Now()
+	n, now := newFixture(t), time.Now()
 	accepted := func(signer access.Keys) bool {
 		keys := testutil.Value(n.Member.Backend.Access.AccessDB())(t).Keys
 		_, err := keys.Verify(signer.Ticket(access.Session{User: access.Root}, "", now),
@@ -205,7 +205,7 @@ func TestNodeRemovalRotatesTicketSigningKeys(t *testing.T) {
 }
 
 func TestARestoreNamesMissingDisksAndUsesReplicas(t *testing.T) {
-	n := newLost(t)
+	n := newFixture(t)
 	n.Put(model.GuestConfigKey("n2", 300),
 		"ide2: own:iso/x.iso,media=cdrom\nlock: migrate\nscsi1: own:300/vm-300-disk-1.raw,replicate=0\n"+
 			"virtio0: "+agenttest.DiskOf300+"\n")
@@ -214,7 +214,7 @@ func TestARestoreNamesMissingDisksAndUsesReplicas(t *testing.T) {
 	for _, want := range []string{
 		"scsi1 (own:300/vm-300-disk-1.raw) is missing", "replicas from", "--accept-loss", "--node-is-off",
 	} {
-		refused(t, err, want)
+		wantRefusal(t, err, want)
 	}
 	testutil.Must(t, n.restore(300, api.RestoreOrphanRequest{AcceptLoss: true, NodeIsOff: true}))
 	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "ide2: none,media=cdrom\nvirtio0: "+agenttest.DiskOf300+
@@ -228,7 +228,7 @@ func TestARestoreNamesMissingDisksAndUsesReplicas(t *testing.T) {
 }
 
 func TestAnOrphanKeepsItsIDDisksAndSettingsUntilItIsDiscarded(t *testing.T) {
-	n, ctx := newLost(t), t.Context()
+	n, ctx := newFixture(t), t.Context()
 	_, volume := n.addShared(100)
 	settings := map[string]string{
 		state.GuestFirewallKey(100): "[OPTIONS]\nenable: 1\n",
@@ -246,15 +246,15 @@ func TestAnOrphanKeepsItsIDDisksAndSettingsUntilItIsDiscarded(t *testing.T) {
 		}
 	}
 	b := n.Member.Backend
-	refused(t, n.Create(100), "sauh vm orphan discard 100")
+	wantRefusal(t, n.Create(100), "sauh vm orphan discard 100")
 	if id := testutil.Value(b.Guests.NextID(ctx))(t); id != 101 {
 		t.Errorf("the next free ID is %s", id)
 	}
 	if _, err := b.Guests.Owner(ctx, 100); !errors.As(err, new(model.OrphanedError)) {
 		t.Errorf("a look-up returns %v", err)
 	}
-	refused(t, n.Run(b.Storages.DeleteVolume(ctx, volume)), "orphaned guest 100")
-	refused(t, b.Storages.RemoveStorage(ctx, "nas100"), "sauh vm orphan discard 100")
+	wantRefusal(t, n.Run(b.Storages.DeleteVolume(ctx, volume)), "orphaned guest 100")
+	wantRefusal(t, b.Storages.RemoveStorage(ctx, "nas100"), "sauh vm orphan discard 100")
 
 	testutil.Must(t, b.Removal.DiscardOrphan(ctx, 100))
 	for key := range settings {
@@ -267,7 +267,7 @@ func TestAnOrphanKeepsItsIDDisksAndSettingsUntilItIsDiscarded(t *testing.T) {
 }
 
 func TestRemovalReportsReferencesToNodeAndDeletesItsState(t *testing.T) {
-	n, ctx := newLost(t), t.Context()
+	n, ctx := newFixture(t), t.Context()
 	n.Put(state.HARulesKey, "node-affinity: near\n\tresources vm:300\n\tnodes n2:2,n1:1\n")
 	n.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n")
 	n.Put(model.ReplicationPrefix+"100-0", `{"source":"n1","target":"n2","sync":1}`)
@@ -298,7 +298,7 @@ func TestRemovalReportsReferencesToNodeAndDeletesItsState(t *testing.T) {
 	}
 }
 
-func refused(t *testing.T, err error, part string) {
+func wantRefusal(t *testing.T, err error, part string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), part) {
 		t.Errorf("got %v, want an error with %q", err, part)

@@ -35,7 +35,7 @@ func findOrphan(snap storecache.Snapshot, id model.VMID) (state.Orphan, error) {
 	return rec.Value, err
 }
 
-// RestoreOrphan implements api.Removal.
+// RestoreOrphan implements api.Removal. An orphan is a guest whose node was removed from the cluster.
 func (s *Service) RestoreOrphan(ctx context.Context, id model.VMID, r api.RestoreOrphanRequest) (string, error) {
 	if (state.Roster{Cache: s.Cache}).IsWitness(s.Node) {
 		return "", state.WitnessError(s.Node)
@@ -73,8 +73,9 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 	if err != nil {
 		return err
 	}
-	// Write no fence marker if the node's name has been reused: the new node has higher epochs, and the epoch in its
-	// marker must not be lowered.
+	// A fence marker on shared storage tells the removed node, if it still runs, that it was fenced in a given epoch
+	// (its fencing counter). Write none if the node's name has been reused: the new node has higher epochs, and the
+	// epoch in its marker must not be lowered.
 	if _, reused := s.Cache.Snapshot().Get(model.NodePrefix + o.Node); !reused && o.Record.Epoch != 0 {
 		s.Protector.WriteMarkers(ctx, o.Config, set, []ha.FenceMarker{{Node: o.Node, Epoch: o.Record.Epoch}})
 	}

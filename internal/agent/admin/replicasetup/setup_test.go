@@ -28,7 +28,7 @@ func TestMain(m *testing.M) { agenttest.Main(m) }
 type fixture struct {
 	*agenttest.Node
 	t *testing.T
-	// free has the space of own on the other nodes that can use it.
+	// free has the free space of the storage own on the other nodes that can use it.
 	free map[string]int64
 	// volume is the guest's disk.
 	volume string

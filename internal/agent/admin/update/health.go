@@ -129,7 +129,7 @@ func (n *Node) cephObstacle(ctx context.Context) string {
 		st, err = ceph.ParseStatus(answer)
 	}
 	switch {
-	// a node without Ceph, such as a witness; the other nodes check Ceph in their turn
+	// a node without Ceph, such as one that only votes; the other nodes check Ceph in their turn
 	case err != nil && len(local.Daemons) == 0 && !local.Installed:
 		return ""
 	case err != nil:

@@ -149,7 +149,8 @@ func (n *Node) Apt(ctx context.Context, job string, install bool, logf Logf) err
 	return n.d.System.Upgrade(ctx, job, install, logf)
 }
 
-// Running implements [Machine]. A witness counts as being in maintenance mode, because it never gets guests.
+// Running implements [Machine]. A witness (a node that only votes) counts as being in maintenance mode, because it
+// never gets guests.
 func (n *Node) Running() ([]model.VMID, bool) {
 	// A record that cannot be decoded counts as no request for maintenance mode.
 	request, _ := storecache.Get[ha.NodeRequest](n.d.Cache.Snapshot(), model.HARequestPrefix+n.d.Node)

@@ -12,7 +12,7 @@ import (
 
 type replications = api.Replications
 
-// oneJob is the replication of a cluster with one job.
+// oneJob fakes the replication service of a cluster with one job.
 type oneJob struct {
 	replications
 	job  api.Replication

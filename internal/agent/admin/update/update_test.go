@@ -22,12 +22,12 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// cluster is three services on one store, with machines that record what is done to them.
+// cluster is three update services on one store, with fake machines that record each action.
 type cluster struct {
 	t     *testing.T
 	store store.Store
 	cache *storecache.Cache
-	admin *Service // of n1, so the order is n2, n3, n1
+	admin *Service // n1's service, so the order is n2, n3, n1
 
 	mu       sync.Mutex
 	machines map[string]*machine
@@ -35,9 +35,9 @@ type cluster struct {
 	noout    bool
 	posted   []string
 	obstacle string
-	// impatient makes the nodes give up on an offline one at once.
-	impatient bool
-	rebooting []*machine
+	// noOfflineTimeout makes the nodes give up on an offline one at once.
+	noOfflineTimeout bool
+	rebooting        []*machine
 	// before is called before each action, with "n2 drain" for example. An error makes the action fail.
 	before func(ctx context.Context, action string) error
 }
@@ -96,7 +96,7 @@ func (m *machine) service(tasks *task.List) *Service {
 		Timing: Timing{
 			Poll: time.Millisecond, HealthTimeout: time.Hour, OfflineTimeout: func(string) (limit time.Duration) {
 				m.locked(func() {
-					limit = map[bool]time.Duration{false: time.Hour, true: time.Millisecond}[m.impatient]
+					limit = map[bool]time.Duration{false: time.Hour, true: time.Millisecond}[m.noOfflineTimeout]
 				})
 				return limit
 			},
@@ -227,7 +227,7 @@ func (m *machine) SetNoout(_ context.Context, set bool) error {
 	return nil
 }
 
-// await carries out the reboots until the update is as ok wants.
+// await carries out the pending reboots until ok accepts the state of the update.
 func (c *cluster) await(what string, ok func(rollout.Update) bool) (u rollout.Update) {
 	c.t.Helper()
 	testutil.Eventually(c.t, what, func() bool {
@@ -243,8 +243,8 @@ func (c *cluster) await(what string, ok func(rollout.Update) bool) (u rollout.Up
 	return u
 }
 
-// ends waits until the update is in a final state, and Ceph's flag is cleared.
-func (c *cluster) ends(want string) rollout.Update {
+// awaitEnd waits until the update is in a final state, and Ceph's noout flag is cleared.
+func (c *cluster) awaitEnd(want string) rollout.Update {
 	c.t.Helper()
 	u := c.await("the update ends", func(u rollout.Update) bool { return u.State != rollout.Running && !u.Noout })
 	if u.State != want {
@@ -307,7 +307,7 @@ func TestNodesAreUpdatedInTurn(t *testing.T) {
 	c := newCluster(t)
 	c.machines["n3"].installed = true
 	c.start(rollout.UpdateOptions{})
-	c.ends(rollout.Done)
+	c.awaitEnd(rollout.Done)
 	const want = "n2 download, n2 drain, n2 upgrade, n2 reboot, n2 return, n3 download, " +
 		"n1 download, n1 drain, n1 upgrade, n1 reboot, n1 return"
 	if got := c.history(); got != want {
@@ -328,15 +328,15 @@ func TestEachStepSurvivesAnAgentRestartAndStopsAtAPowerLoss(t *testing.T) {
 					m.powerOff()
 				}
 				m.start()
-				if fault == "power cut" && step != "reboot" { // there, it is as good as the reboot
-					u := c.ends(rollout.Failed)
+				if fault == "power cut" && step != "reboot" { // during that step, a power loss counts as the reboot
+					u := c.awaitEnd(rollout.Failed)
 					if !strings.Contains(u.Error, "n2, step "+step+": the node has restarted") ||
 						strings.Contains(c.history(), "n3") {
 						t.Errorf("the error is %q, after %s", u.Error, c.history())
 					}
 					testutil.Must(t, c.admin.ResumeUpdate(t.Context(), false))
 				}
-				c.ends(rollout.Done)
+				c.awaitEnd(rollout.Done)
 				c.mustBeUpdated()
 			})
 		}
@@ -352,7 +352,7 @@ func TestAFailureStopsTheUpdateAndIsReported(t *testing.T) {
 			}
 		})
 		c.start(rollout.UpdateOptions{})
-		if u := c.ends(rollout.Failed); u.Error != "node n2, step "+step+": broken" ||
+		if u := c.awaitEnd(rollout.Failed); u.Error != "node n2, step "+step+": broken" ||
 			strings.Contains(c.history(), "n3") {
 			t.Errorf("the error is %q, after %s", u.Error, c.history())
 		}
@@ -363,7 +363,7 @@ func TestAFailureStopsTheUpdateAndIsReported(t *testing.T) {
 		testutil.WantErrorWith(t, c.admin.StartUpdate(t.Context(), rollout.UpdateOptions{}), model.ErrConflict,
 			"resume")
 		testutil.Must(t, c.admin.CancelUpdate(t.Context()))
-		c.ends(rollout.Canceled)
+		c.awaitEnd(rollout.Canceled)
 	}
 }
 
@@ -373,15 +373,15 @@ func TestUpdateFailsIfARebootedNodeStaysOff(t *testing.T) {
 	c.start(rollout.UpdateOptions{})
 	reached()
 	c.machines["n2"].powerOff()
-	c.locked(func() { c.impatient = true })
-	if u := c.ends(rollout.Failed); !strings.Contains(u.Error, "has not come back") {
+	c.locked(func() { c.noOfflineTimeout = true })
+	if u := c.awaitEnd(rollout.Failed); !strings.Contains(u.Error, "has not come back") {
 		t.Errorf("the error is %q", u.Error)
 	}
-	c.locked(func() { c.impatient = false })
+	c.locked(func() { c.noOfflineTimeout = false })
 	testutil.WantErrorWith(t, c.admin.ResumeUpdate(t.Context(), false), model.ErrUnavailable, "n2 is offline")
 	c.machines["n2"].start()
 	testutil.Must(t, c.admin.ResumeUpdate(t.Context(), false))
-	c.ends(rollout.Done)
+	c.awaitEnd(rollout.Done)
 	c.mustBeUpdated()
 }
 
@@ -398,7 +398,7 @@ func TestNoNodeRebootsWhileTheClusterIsUnhealthy(t *testing.T) {
 	c.start(rollout.UpdateOptions{})
 	c.await("n2 waits", func(u rollout.Update) bool { return u.Nodes[0].Waiting == "Ceph is degraded" })
 	testutil.Must(t, c.admin.CancelUpdate(t.Context()))
-	if c.ends(rollout.Canceled); strings.Contains(c.history(), "reboot") {
+	if c.awaitEnd(rollout.Canceled); strings.Contains(c.history(), "reboot") {
 		t.Errorf("the history is %s", c.history())
 	}
 }
@@ -408,18 +408,18 @@ func TestAGuestIsShutDownOnlyWithConsent(t *testing.T) {
 	c.machines["n2"].stuck = true
 	testutil.WantErrorWith(t, c.admin.StartUpdate(t.Context(), rollout.UpdateOptions{}), model.ErrUnavailable,
 		"102 on n2 cannot migrate")
-	c.locked(func() { // the plan does not know of this one
+	c.locked(func() { // a guest that is not in the plan
 		c.before = func(_ context.Context, action string) error {
 			c.locked(func() { c.machines["n3"].stuck = c.machines["n3"].stuck || action == "n3 download" })
 			return nil
 		}
 	})
 	c.start(rollout.UpdateOptions{Shutdown: true})
-	if u := c.ends(rollout.Failed); u.Error != "node n3, step drain: a guest remains" {
+	if u := c.awaitEnd(rollout.Failed); u.Error != "node n3, step drain: a guest remains" {
 		t.Errorf("the error is %q", u.Error)
 	}
 	testutil.Must(t, c.admin.ResumeUpdate(t.Context(), true))
-	c.ends(rollout.Done)
+	c.awaitEnd(rollout.Done)
 	c.mustBeUpdated()
 }
 
@@ -434,11 +434,11 @@ func TestHADoesNotRestartAVMWithoutConsent(t *testing.T) {
 		}
 	})
 	c.start(rollout.UpdateOptions{})
-	if u := c.ends(rollout.Failed); !strings.Contains(u.Error, "HA would restart it") || c.history() != "n2 download" {
+	if u := c.awaitEnd(rollout.Failed); !strings.Contains(u.Error, "HA would restart it") || c.history() != "n2 download" {
 		t.Errorf("the error is %q, after %s", u.Error, c.history())
 	}
 	testutil.Must(t, c.admin.ResumeUpdate(t.Context(), true))
-	if u := c.ends(rollout.Failed); u.Error != "node n3, step drain: a guest remains" { // the consent was for n2
+	if u := c.awaitEnd(rollout.Failed); u.Error != "node n3, step drain: a guest remains" { // the consent was for n2
 		t.Errorf("the error is %q", u.Error)
 	}
 }
@@ -447,8 +447,8 @@ func TestANodeThatDoesNotShutDownCancelsItsReboot(t *testing.T) {
 	c := newCluster(t)
 	c.start(rollout.UpdateOptions{RebootOnly: true})
 	testutil.Eventually(t, "n2 begins to reboot", func() bool { return strings.HasSuffix(c.history(), "n2 reboot") })
-	c.locked(func() { c.impatient, c.rebooting = true, nil })
-	if u := c.ends(rollout.Failed); !strings.Contains(u.Error, "has not shut down") ||
+	c.locked(func() { c.noOfflineTimeout, c.rebooting = true, nil })
+	if u := c.awaitEnd(rollout.Failed); !strings.Contains(u.Error, "has not shut down") ||
 		!strings.HasSuffix(c.history(), "n2 cancel") {
 		t.Errorf("the error is %q, after %s", u.Error, c.history())
 	}

@@ -1,8 +1,9 @@
-// Package clustertest runs a cluster of fully wired agents on one store in memory, in simulated time.
+// Package clustertest runs a cluster of fully wired agents on one in-memory store, in simulated time.
 //
 // The agents are real: leases, HA, the start path, planning, migration, failover and the API's backends, on directory
-// storages with real files. Faked are the guests' processes and the guard (package guesttest), the network between the
-// agents (node.go) and the copying of replicas (replicas.go). Nothing needs root or a socket.
+// storages with real files. The fakes are the guests' processes and the guard, which is the node's self-fencing daemon
+// (package guesttest), the network between the agents (node.go) and the copying of replicas (replicas.go). Nothing
+// needs root or a socket.
 //
 // Time is that of testing/synctest, so production timeouts cost no wall-clock time and never expire because the machine
 // is slow. It advances only while every goroutine is blocked, so a component that listens on a socket or keeps a child
@@ -59,7 +60,7 @@ type Cluster struct {
 	*guesttest.Processes
 	T     *testing.T
 	Nodes []*Node
-	// Store is a view that never loses its quorum.
+	// Store is a handle on the store that never loses its quorum.
 	Store *mem.Store
 
 	dir      string

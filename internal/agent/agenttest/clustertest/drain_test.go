@@ -22,18 +22,18 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// drainRig has two running containers with one hook script on n1. HA manages 200, and not 201.
-type drainRig struct {
+// drainFixture has two running containers with one hook script on n1. HA manages 200, and not 201.
+type drainFixture struct {
 	*clustertest.Cluster
 	n1     *clustertest.Node
 	script string
 }
 
-func withDrainRig(t *testing.T, test func(drainRig)) {
+func withDrainFixture(t *testing.T, test func(drainFixture)) {
 	machine := clustertest.Machine{MemoryMiB: 16384, Bridges: []string{"vmbr0"}}
 	clustertest.Run(t, []clustertest.Machine{machine, machine, machine}, func(c *clustertest.Cluster) {
 		ctx, n := c.T.Context(), c.Node("n1")
-		r := drainRig{c, n, filepath.Join(n.Dir(clustertest.Shared), "snippets", "hook.sh")}
+		r := drainFixture{c, n, filepath.Join(n.Dir(clustertest.Shared), "snippets", "hook.sh")}
 		r.writeScript("exit 0")
 		for _, id := range []model.VMID{200, 201} {
 			root, err := n.API().Storages.AllocateVolume(ctx, clustertest.Shared,
@@ -49,15 +49,15 @@ func withDrainRig(t *testing.T, test func(drainRig)) {
 	})
 }
 
-func (r drainRig) writeScript(body string) {
+func (r drainFixture) writeScript(body string) {
 	testutil.Must(r.T, os.MkdirAll(filepath.Dir(r.script), 0o755))
 	syscall.ForkLock.RLock() // a child process that inherits the open file would make it busy
 	defer syscall.ForkLock.RUnlock()
 	testutil.Must(r.T, os.WriteFile(r.script, []byte("#!/bin/sh\n"+body+"\n"), 0o755))
 }
 
-// decline has a node's check fail, although the verdict of HA has not noticed anything.
-func (r drainRig) decline(node string) (undo func()) {
+// refuseArrivals makes a node fail its start check for incoming guests, although HA still considers it a valid target.
+func (r drainFixture) refuseArrivals(node string) (undo func()) {
 	target := r.Node(node).Member().MigrationTarget
 	was := target.DryRunStart
 	target.DryRunStart = func(context.Context, model.VMID, *pveconf.Guest) error {
@@ -66,12 +66,12 @@ func (r drainRig) decline(node string) (undo func()) {
 	return func() { target.DryRunStart = was }
 }
 
-func (r drainRig) drain() error {
+func (r drainFixture) drain() error {
 	return r.n1.Task(r.n1.API().Drainer.DrainGuests(r.T.Context(), api.DrainOptions{Parallel: 3}))
 }
 
 // wantStarts checks that both containers run where they were started last.
-func (r drainRig) wantStarts(nodes ...string) {
+func (r drainFixture) wantStarts(nodes ...string) {
 	r.T.Helper()
 	for _, id := range []model.VMID{200, 201} {
 		if got := r.Starts(id); !slices.Equal(got, nodes) || r.RunsOn(id) != nodes[len(nodes)-1] {
@@ -80,7 +80,7 @@ func (r drainRig) wantStarts(nodes ...string) {
 	}
 }
 
-func (r drainRig) wantError(err error, parts ...string) {
+func (r drainFixture) wantError(err error, parts ...string) {
 	r.T.Helper()
 	for _, part := range parts {
 		if !strings.Contains(fmt.Sprint(err), part) {
@@ -90,7 +90,7 @@ func (r drainRig) wantError(err error, parts ...string) {
 }
 
 func TestADrainStopsNoContainerWhoseHookScriptIsGone(t *testing.T) {
-	withDrainRig(t, func(r drainRig) {
+	withDrainFixture(t, func(r drainFixture) {
 		testutil.Must(r.T, os.Remove(r.script))
 		_, err := r.Node("n2").API().Services.Move(r.T.Context(), "ct:200", "relocate", "n2")
 		r.wantError(err, "ct:200 cannot relocate to n2", "hook.sh")
@@ -104,14 +104,14 @@ func TestADrainStopsNoContainerWhoseHookScriptIsGone(t *testing.T) {
 }
 
 func TestDrainReportsWhyEachTargetRefusesAndSucceedsAfterRepair(t *testing.T) {
-	withDrainRig(t, func(r drainRig) {
-		r.decline("n2")
-		repair := r.decline("n3")
+	withDrainFixture(t, func(r drainFixture) {
+		r.refuseArrivals("n2")
+		repair := r.refuseArrivals("n3")
 		r.wantError(r.drain(),
 			"node n2 cannot accept guest 200: it would not start there: n2 is broken",
 			"node n3 cannot accept guest 200: it would not start there: n3 is broken",
 			"node n2 cannot accept guest 201", "node n3 cannot accept guest 201")
-		r.Wait(2 * time.Minute) // until HA waits longest between its attempts
+		r.Wait(2 * time.Minute) // until HA has reached its maximum backoff
 		r.wantStarts("n1")
 		repair()
 		testutil.Must(r.T, r.drain())
@@ -120,7 +120,7 @@ func TestDrainReportsWhyEachTargetRefusesAndSucceedsAfterRepair(t *testing.T) {
 }
 
 func TestADrainFailsIfAContainerDoesNotStartOnItsTarget(t *testing.T) {
-	withDrainRig(t, func(r drainRig) {
+	withDrainFixture(t, func(r drainFixture) {
 		r.writeScript(`[ "$2" != pre-start ]`)
 		err := r.drain()
 		r.wantError(err, "2 guest(s) are down after the drain of n1", "guest 200: its HA state on n", "is error",

@@ -27,7 +27,7 @@ const (
 	pool   = clustertest.Pool
 	// diskGiB keeps the images small, because moves and replicas copy them.
 	diskGiB = "0.0001"
-	// maxLoss is what scheduled jobs allow.
+	// maxLoss is the data loss that the scheduled replication jobs allow in a failover.
 	maxLoss = 25 * time.Second
 )
 
@@ -47,10 +47,11 @@ type guest struct {
 	id     model.VMID
 	kind   model.GuestKind
 	layout layout
-	// replica is the target of its replication job.
+	// replica is the target node of its replication job.
 	replica string
 	managed bool
-	// atRisk is set once its history has a reason why it may not be recoverable. Any other guest must be.
+	// atRisk is set once an event has happened after which HA may be unable to recover the guest. Any other guest must
+	// be recoverable.
 	atRisk bool
 
 	rand    *rand.Rand
@@ -79,14 +80,14 @@ func (g *guest) hasLocalDisk() bool {
 
 func (g *guest) runsOn() string { return g.c.RunsOn(g.id) }
 
-// storage is that of its root disk.
+// storage returns the storage of its root disk.
 func (g *guest) storage() string {
 	return map[layout]string{onShared: shared, onLocal: local, synchronous: pool, scheduled: pool}[g.layout]
 }
 
-func (g *guest) rootKey() string { return g.either("virtio0", "rootfs") }
+func (g *guest) rootKey() string { return g.byKind("virtio0", "rootfs") }
 
-func (g *guest) either(vm, container string) string {
+func (g *guest) byKind(vm, container string) string {
 	if g.isVM() {
 		return vm
 	}
@@ -149,7 +150,7 @@ func (g *guest) delete(key string) error {
 
 // addDisk adds disk number i on a storage, and returns its key.
 func (g *guest) addDisk(i int, name, options string) (string, error) {
-	key := fmt.Sprint(g.either("virtio", "mp"), i)
+	key := fmt.Sprint(g.byKind("virtio", "mp"), i)
 	if g.isVM() {
 		return key, g.set(key, name+":"+diskGiB+options)
 	}
@@ -212,7 +213,7 @@ func (g *guest) failover(to *clustertest.Node, r api.FailoverRequest) error {
 	return g.record(to.Task(to.API().Failovers.Failover(g.ctx(), g.id, r)), "fail over to %s with %+v", to.Name, r)
 }
 
-// lock leaves the lock of a task that the power loss is about to interrupt.
+// lock sets the configuration lock of a task that the power loss is about to interrupt.
 func (g *guest) lock(name string) error {
 	n := g.node()
 	err := state.GuestEditor{

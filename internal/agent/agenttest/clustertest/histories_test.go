@@ -15,21 +15,22 @@ import (
 type phase int
 
 const (
-	// stopped is before the guest's first start.
-	stopped phase = iota
-	// running is after its start, and after HA was enabled if the guest is to have it.
-	running
-	// last is directly before the node fails.
-	last
+	// beforeStart is before the guest's first start.
+	beforeStart phase = iota
+	// afterStart is after its start, and after HA was enabled if the guest is to have it.
+	afterStart
+	// beforeFailure is directly before the node fails.
+	beforeFailure
 )
 
-// event is a kind of everyday history. Sauh may refuse it, but must accept it at times.
+// event is an everyday change in the randomly generated history of a guest. Sauh may refuse it, but must accept it at
+// least once in a test.
 type event struct {
 	name  string
 	phase phase
-	// fits is nil if it can happen to any guest.
-	fits func(*guest) bool
-	do   func(*guest) error
+	// appliesTo is nil if the event can happen to any guest.
+	appliesTo func(*guest) bool
+	do        func(*guest) error
 }
 
 func isVM(g *guest) bool { return g.isVM() }
@@ -38,8 +39,8 @@ func isManaged(g *guest) bool { return g.managed }
 
 func hasLayout(l layout) func(*guest) bool { return func(g *guest) bool { return g.layout == l } }
 
-// risking marks an event after which the guest may be unrecoverable, if it is accepted.
-func risking(do func(*guest) error) func(*guest) error {
+// markingAtRisk wraps an event after which, if it is accepted, the guest may be unrecoverable.
+func markingAtRisk(do func(*guest) error) func(*guest) error {
 	return func(g *guest) error {
 		err := do(g)
 		g.atRisk = g.atRisk || err == nil
@@ -56,11 +57,11 @@ func insertCD(key, storage string) func(*guest) error {
 }
 
 func connect(key, bridge string) func(*guest) error {
-	return func(g *guest) error { return g.set(key, g.either("virtio", "name=e"+key)+",bridge="+bridge) }
+	return func(g *guest) error { return g.set(key, g.byKind("virtio", "name=e"+key)+",bridge="+bridge) }
 }
 
 var diskEvents = []event{
-	{"disk moved to shared storage", stopped, hasLayout(onLocal), func(g *guest) error {
+	{"disk moved to shared storage", beforeStart, hasLayout(onLocal), func(g *guest) error {
 		if len(g.config().Disks()) > 1 {
 			return nil
 		}
@@ -70,35 +71,35 @@ var diskEvents = []event{
 		}
 		return err
 	}},
-	{"second disk", stopped, nil, addDisk(1, "")},
-	{"second disk on shared storage", stopped, nil, addDisk(2, shared)},
-	{"unused volume", stopped, nil, func(g *guest) error {
+	{"second disk", beforeStart, nil, addDisk(1, "")},
+	{"second disk on shared storage", beforeStart, nil, addDisk(2, shared)},
+	{"unused volume", beforeStart, nil, func(g *guest) error {
 		key, err := g.addDisk(3, pick(g.rand, shared, local, local, pool), "")
 		if err != nil {
 			return err
 		}
 		return g.delete(key)
 	}},
-	{"disk that is not replicated", stopped, (*guest).replicated, risking(func(g *guest) error {
+	{"disk that is not replicated", beforeStart, (*guest).replicated, markingAtRisk(func(g *guest) error {
 		_, err := g.addDisk(4, pool, ",replicate=0")
 		return err
 	})},
-	{"EFI disk", stopped, canHaveEFI, func(g *guest) error {
+	{"EFI disk", beforeStart, canHaveEFI, func(g *guest) error {
 		return g.set("bios", "ovmf", "efidisk0", g.storage()+":1")
 	}},
-	{"TPM", stopped, canHaveTPM, func(g *guest) error { return g.set("tpmstate0", g.storage()+":1,version=v2.0") }},
-	{"snapshot", stopped, nil, func(g *guest) error { return g.snapshot("before") }},
-	{"rollback", stopped, nil, func(g *guest) error {
+	{"TPM", beforeStart, canHaveTPM, func(g *guest) error { return g.set("tpmstate0", g.storage()+":1,version=v2.0") }},
+	{"snapshot", beforeStart, nil, func(g *guest) error { return g.snapshot("before") }},
+	{"rollback", beforeStart, nil, func(g *guest) error {
 		if err := g.snapshot("back"); err != nil {
 			return err
 		}
 		n := g.node()
 		return g.record(n.Task(n.API().Snapshots.Rollback(g.ctx(), g.id, "back", false)), "roll back")
 	}},
-	{"pending disk", running, nil, addDisk(5, "")},
-	{"pending disk on shared storage", running, nil, addDisk(6, shared)},
-	{"pending disk on local storage", running, nil, addDisk(7, local)},
-	{"stale replica", running, (*guest).replicated, risking(func(g *guest) error {
+	{"pending disk", afterStart, nil, addDisk(5, "")},
+	{"pending disk on shared storage", afterStart, nil, addDisk(6, shared)},
+	{"pending disk on local storage", afterStart, nil, addDisk(7, local)},
+	{"stale replica", afterStart, (*guest).replicated, markingAtRisk(func(g *guest) error {
 		g.c.StallReplication(g.id)
 		return g.record(nil, "its replication stalls")
 	})},
@@ -115,48 +116,48 @@ func canHaveTPM(g *guest) bool {
 }
 
 var fileEvents = []event{
-	{"ISO on shared storage", stopped, isVM, insertCD("ide2", shared)},
-	{"ISO on local storage", stopped, isVM, insertCD("ide0", local)},
-	{"pending ISO on local storage", running, isVM, insertCD("ide3", local)},
-	{"vanished ISO", running, isVM, func(g *guest) error {
+	{"ISO on shared storage", beforeStart, isVM, insertCD("ide2", shared)},
+	{"ISO on local storage", beforeStart, isVM, insertCD("ide0", local)},
+	{"pending ISO on local storage", afterStart, isVM, insertCD("ide3", local)},
+	{"vanished ISO", afterStart, isVM, func(g *guest) error {
 		path, err := g.insertCD("sata0", shared)
 		if err == nil && g.runsOn() != "" && g.rand.IntN(3) > 0 { // the change is no longer pending
 			err = cmp.Or(g.stop(), g.start())
 		}
 		return cmp.Or(err, g.record(os.Remove(path), "the image is deleted from the share"))
 	}},
-	{"cloud-init", stopped, isVM, func(g *guest) error {
+	{"cloud-init", beforeStart, isVM, func(g *guest) error {
 		return g.set("ide1", pick(g.rand, shared, local)+":cloudinit")
 	}},
-	{"hook script on shared storage", stopped, nil, func(g *guest) error { return g.setHookScript(shared) }},
-	{"hook script on local storage", stopped, nil, func(g *guest) error { return g.setHookScript(local) }},
-	{"hook script added later", running, nil, func(g *guest) error { return g.setHookScript(local) }},
-	{"cicustom on shared storage", stopped, isVM, func(g *guest) error { return g.setUserData(shared) }},
-	{"cicustom on local storage", stopped, isVM, func(g *guest) error { return g.setUserData(local) }},
+	{"hook script on shared storage", beforeStart, nil, func(g *guest) error { return g.setHookScript(shared) }},
+	{"hook script on local storage", beforeStart, nil, func(g *guest) error { return g.setHookScript(local) }},
+	{"hook script added later", afterStart, nil, func(g *guest) error { return g.setHookScript(local) }},
+	{"cicustom on shared storage", beforeStart, isVM, func(g *guest) error { return g.setUserData(shared) }},
+	{"cicustom on local storage", beforeStart, isVM, func(g *guest) error { return g.setUserData(local) }},
 }
 
 var otherEvents = []event{
-	{"NIC", stopped, nil, connect("net0", "vmbr0")},
-	{"NIC on a bridge of some nodes", stopped, nil, risking(connect("net1", rareBridge))},
-	{"pending NIC on a bridge of some nodes", running, nil, risking(connect("net2", rareBridge))},
-	{"pending increase of memory", running, nil, func(g *guest) error {
+	{"NIC", beforeStart, nil, connect("net0", "vmbr0")},
+	{"NIC on a bridge of some nodes", beforeStart, nil, markingAtRisk(connect("net1", rareBridge))},
+	{"pending NIC on a bridge of some nodes", afterStart, nil, markingAtRisk(connect("net2", rareBridge))},
+	{"pending increase of memory", afterStart, nil, func(g *guest) error {
 		return g.set("memory", pick(g.rand, "1280", "4096"))
 	}},
-	// The verdict cannot count on the memory that this frees, so with too little memory it would promise too few
-	// guests.
-	{"pending decrease of memory", running, func(g *guest) bool { return !g.atRisk }, func(g *guest) error {
+	// `sauh ha check` cannot count on the memory that this frees, so with too little memory it would predict too few
+	// recoveries.
+	{"pending decrease of memory", afterStart, func(g *guest) bool { return !g.atRisk }, func(g *guest) error {
 		return g.set("memory", "64")
 	}},
-	{"hibernation", running, isVM, func(g *guest) error { return g.hibernate(pick(g.rand, shared, local)) }},
-	{"hibernation and resume", running, isVM, func(g *guest) error {
+	{"hibernation", afterStart, isVM, func(g *guest) error { return g.hibernate(pick(g.rand, shared, local)) }},
+	{"hibernation and resume", afterStart, isVM, func(g *guest) error {
 		if err := g.hibernate(pick(g.rand, shared, local)); err != nil {
 			return err
 		}
 		return g.start()
 	}},
-	{"stop", running, nil, (*guest).stop},
-	{"migration", running, hasLayout(onShared), func(g *guest) error { return g.migrate(g.otherNode().Name) }},
-	{"migration to the replica", running, hasLayout(synchronous), func(g *guest) error {
+	{"stop", afterStart, nil, (*guest).stop},
+	{"migration", afterStart, hasLayout(onShared), func(g *guest) error { return g.migrate(g.otherNode().Name) }},
+	{"migration to the replica", afterStart, hasLayout(synchronous), func(g *guest) error {
 		from := g.node().Name
 		err := g.migrate(g.replica)
 		if err == nil {
@@ -164,19 +165,19 @@ var otherEvents = []event{
 		}
 		return err
 	}},
-	{"preferred node", running, isManaged, func(g *guest) error {
+	{"preferred node", afterStart, isManaged, func(g *guest) error {
 		return g.addRule("node-affinity", "nodes", g.node().Name+":2,"+g.otherNode().Name+":1", "resources", g.sid())
 	}},
-	{"required nodes", running, isManaged, risking(func(g *guest) error {
+	{"required nodes", afterStart, isManaged, markingAtRisk(func(g *guest) error {
 		nodes := g.node().Name + pick(g.rand, "", ","+g.otherNode().Name)
 		return g.addRule("node-affinity", "nodes", nodes, "strict", "1", "resources", g.sid())
 	})},
-	{"interrupted task", last, nil, func(g *guest) error {
+	{"interrupted task", beforeFailure, nil, func(g *guest) error {
 		if g.has("lock") {
 			return nil
 		}
 		return g.lock(pick(g.rand, "backup", "migrate", "snapshot", "snapshot-delete",
-			g.either("suspending", "mounted")))
+			g.byKind("suspending", "mounted")))
 	}},
 }
 

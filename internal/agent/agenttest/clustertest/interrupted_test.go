@@ -31,7 +31,7 @@ func TestHAManagedVMSurvivesAPowerLossAtAnyPointOfItsMigration(t *testing.T) {
 							t.Fatal("no migration is in progress")
 						}
 						c.Node(victim).PowerOff()
-						c.Wait(aftermath)
+						c.Wait(stayDownPeriod)
 						if !c.Await(recoveryLimit, func() bool { return g.runsOn() != "" }) {
 							t.Error("the guest stays down")
 						}

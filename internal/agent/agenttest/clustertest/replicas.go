@@ -26,8 +26,8 @@ const syncInterval = 10 * time.Second
 // StallReplication stops the updates of a guest's replicas for good, as a full storage on the target would.
 func (c *Cluster) StallReplication(id model.VMID) { c.stalled.Store(id, true) }
 
-// replicate stands in for the data path of replication until ctx ends. It leaves the files and records that a sync or a
-// session leaves, and like them only for running guests.
+// replicate stands in for the data path of replication until ctx ends. It writes the same files and records as
+// scheduled or synchronous replication, and likewise only for running guests.
 func (c *Cluster) replicate(ctx context.Context) {
 	for ; ctx.Err() == nil; wait.Sleep(ctx, time.Second) {
 		jobs, _ := pveconf.ParseReplications([]byte(c.Get(state.ReplicationCfgKey))) // the backends have checked it
@@ -91,7 +91,8 @@ func (c *Cluster) sync(ctx context.Context, job pveconf.Replication, source, tar
 	return err
 }
 
-// copySynchronous creates replicas, lists them in the target's marker file, and returns their IDs.
+// copySynchronous creates synchronous replicas, lists them in the target node's replica manifest, and returns their
+// IDs.
 func copySynchronous(id model.VMID, volumes []string, source, target *Node) (map[string]string, error) {
 	copies := map[string]string{}
 	for _, v := range volumes {

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// These tests reach the store transactions that the generated histories do not.
+// These tests cover the store transactions that the randomly generated guest histories of the other tests do not reach.
 
 // withVM calls test with VM 100, which runs on the first of five nodes. A replica is on n2, and is current.
 func withVM(t *testing.T, l layout, test func(*testing.T, *clustertest.Cluster, *guest)) {
@@ -82,7 +82,8 @@ func TestFailoverToNodeWithDisksMovesProtectionRecord(t *testing.T) {
 	withVM(t, onLocal, func(t *testing.T, c *clustertest.Cluster, g *guest) {
 		testutil.Must(t, g.stop())
 		protected := model.ProtectedPrefix + "100"
-		for _, n := range c.Nodes { // the workers would remove it, because the guest is not an HA resource
+		// the guest is not an HA resource, so the HA workers would delete its protection record (which node may run it)
+		for _, n := range c.Nodes {
 			n.OnTxn(func(txn store.Txn) error {
 				if slices.ContainsFunc(txn.Then, func(op store.Op) bool { return op.Key == protected && op.Delete }) {
 					return errors.New("not in this test")

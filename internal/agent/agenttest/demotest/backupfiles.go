@@ -10,7 +10,7 @@ import (
 )
 
 // backupContent replaces guestfish, and has the same files in every backup. A file's content is its path, and that of
-// an archive also has its format. A failure of BackupFiles.Download happens after all content.
+// an archive also has its format. An injected failure of BackupFiles.Download occurs after all content was written.
 type backupContent struct{ n *Node }
 
 // HostileName is the name of a file in the directory /rootfs of every backup.

@@ -140,7 +140,7 @@ func (r restores) RestoreBackup(ctx context.Context, q api.GuestRestoreRequest) 
 
 func (r restores) VerifyBackup(ctx context.Context, q api.VerifyRequest) (string, error) {
 	r.n.Record("Restores.VerifyBackup", "%s boot %t timeout %s storage %q", q.Volume, q.Boot, q.Timeout, q.Storage)
-	q.Authorize = stopAfter(q.Authorize) // only a boot test asks
+	q.Authorize = stopAfter(q.Authorize) // called only for a boot test
 	upid, err := r.Restores.VerifyBackup(ctx, q)
 	if errors.Is(err, errAuthorized) {
 		return r.n.emptyTask(ctx, "verify", 100)

@@ -13,7 +13,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// calls lists the requests whose options leave no trace on a node without root and without real guests.
+// calls records the requests whose effect a test could not otherwise observe, because the node has neither root nor
+// real guests.
 type calls struct {
 	mu       sync.Mutex
 	list     []string

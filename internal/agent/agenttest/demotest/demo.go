@@ -60,7 +60,7 @@ type Node struct {
 	// PlanOnly ends each restore and each recorded change of a guest as soon as it is authorized, so that a table of
 	// permissions can send its requests in any order.
 	PlanOnly bool
-	// Seen is what doctor finds on the machine.
+	// Seen is what `sauh doctor` finds on the machine.
 	Seen doctor.Node
 	// Console and Display serve a connection to a serial port or a login, and to a VNC display. nil echoes.
 	Console, Display func(port net.Conn)
@@ -117,7 +117,7 @@ func (n *Node) wire() {
 	b.Containers, b.ContainerVolumes = containers{b.Containers, n, new(sync.Map)}, containerVolumes{n}
 	b.Images, b.Replications, b.Alarms = registry{b.Images, n}, jobs{b.Replications, n}, &n.alarms
 
-	// To the guest networks, each member is online and has this one's interfaces.
+	// The SDN service sees each member as online, and with this member's interfaces.
 	m.SDN.Online = func(string) bool { return true }
 	m.SDN.Interfaces = func(ctx context.Context, _ string) ([]api.Interface, error) {
 		return b.HostSettings.Interfaces(ctx)
@@ -152,7 +152,7 @@ func (n *Node) StartMember(name string, opts server.Options) *Node {
 	n.T.Cleanup(other.Close)
 	other.StartCache()
 	other.wire()
-	other.SetOnline(n.Member.Name) // it has to see a renewal itself
+	other.SetOnline(n.Member.Name) // the other agent must observe a lease renewal itself
 	n.Connect(name, n.serve(other, opts))
 	other.Connect(n.Member.Name, other.serve(n, server.Options{}))
 	n.members = append(n.members, other)
@@ -227,7 +227,7 @@ func (n *Node) Mask(text string) string {
 
 func (n *Node) addMembers() {
 	member := testutil.Value(n.Member.Roster.Node("n1"))(n.T)
-	member.Level = ha.Level // all run this release
+	member.Level = ha.Level // all have this release's feature level (protocol version)
 	member.MemoryMiB, member.CPUs, member.Accel = memoryMiB, 4, qemu.TCG
 	member.QEMU, _, _ = n.Agent.Host.AwaitQEMU(n.T.Context())
 	for id := 1; id <= 3; id++ {
@@ -301,7 +301,8 @@ func (n *Node) Fingerprint() string {
 	return fmt.Sprint(revision, len(tasks), len(n.Calls()), files)
 }
 
-// EndEvents makes each stream of events end after those that have happened. Call it before a server gets n.Backend.
+// EndEvents makes each event stream end after the events that have already happened. Call it before a server gets
+// n.Backend.
 func (n *Node) EndEvents() { n.Backend.Events = pastEvents{n.Backend.Events} }
 
 type pastEvents struct{ api.Events }

@@ -27,7 +27,7 @@ func (n *Node) ShowHAHistory() *HAReports {
 	return r
 }
 
-// alarms takes the place of the heartbeats, which need the cluster network.
+// alarms replaces the heartbeat service, which needs the cluster network and raises an alarm if a guest runs twice.
 type alarms struct{ current atomic.Pointer[api.HAAlarm] }
 
 // SetAlarm lets the node report an alarm until it is acknowledged.

@@ -19,7 +19,7 @@ func (n *Node) network() api.NodeNetwork {
 	}
 	s := n.Member.Network
 	s.Machine = machine{}
-	s.Lease.Lease = time.Second // a trial lasts a tenth of it
+	s.Lease.Lease = time.Second // a network change is probed for a tenth of the lease
 	s.LeaseRemaining = func(context.Context) (time.Duration, error) { return 0, nil }
 	return network{s, n}
 }

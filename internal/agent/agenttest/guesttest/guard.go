@@ -12,7 +12,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// fakeGuard accepts guests as the guard does, and freezes none: a node here loses its lease only with its power.
+// fakeGuard replaces the guard, the daemon that freezes HA-managed guests when the node's lease expires. It registers
+// guests as the guard does, but freezes none: a node here loses its lease only when it loses power.
 type fakeGuard struct {
 	mu       sync.Mutex
 	epoch    uint64

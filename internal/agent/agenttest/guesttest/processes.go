@@ -1,5 +1,6 @@
-// Package guesttest replaces the guests' processes and the guard of a wired agent, so that the real start path runs
-// without root. A VM is only a QMP monitor, and a container only a run state. Only tests import it.
+// Package guesttest replaces the guests' processes and the guard (the node's self-fencing daemon) of a wired agent, so
+// that the real start path runs without root. A VM is only a QMP monitor, and a container only a run state. Only tests
+// import it.
 //
 // Invariant: nothing here touches a real process. Start reading with [Processes.Install].
 package guesttest

@@ -56,7 +56,7 @@ func (ps *Processes) Install(m *agent.Member, h Host) {
 	m.Processes.Watch = nil // health checks need a second monitor
 	// Synchronous replication keeps its records and promotes replicas, but finds no process to attach its data path to.
 	m.Synchronous.Processes = guest.NewTable(m.Processes.TableDeps)
-	m.Synchronous.IdleDelay = 24 * time.Hour // so it would take every guest for a stopped one
+	m.Synchronous.IdleDelay = 24 * time.Hour // or it would treat every guest as stopped
 }
 
 // launchVM returns a QEMU that is only a monitor. It runs at once, even if it is to wait for its replica.
@@ -107,7 +107,7 @@ func (n host) get(key string) []byte {
 
 func answer(v any) qmptest.Handler { return func(json.RawMessage) (any, error) { return v, nil } }
 
-// savesMemory makes the migration that q is about to begin one to a file.
+// savesMemory makes q's next migration save its memory to a file.
 func savesMemory(q *qmptest.QEMU) {
 	q.Handle("migrate", answer(nil))
 	q.Handle("query-migrate", answer(map[string]string{"status": "pre-switchover"}))
@@ -194,7 +194,8 @@ func (r runningContainers) Running(id model.VMID) disks.Container {
 	return nil
 }
 
-// servedContainer implements disks.Container. It has no storage daemon, so its volumes cannot be copied while it runs.
+// servedContainer implements disks.Container. It has no qemu-storage-daemon, so its volumes cannot be copied while it
+// runs.
 type servedContainer struct{ *guest.Process }
 
 var errNoDaemon = errors.New("a simulated container has no storage daemon")

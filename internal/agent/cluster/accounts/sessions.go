@@ -253,17 +253,17 @@ func (s *Sessions) save(ctx context.Context) error {
 	return nil
 }
 
-// Guard returns a store in which a transaction that deletes or disables a user, or changes a password, also ends that
-// user's sessions. All changes to users must be written through it.
-func (s *Sessions) Guard(st store.Store) store.Store { return guardedStore{st, s} }
+// WithRevocations returns a store in which a transaction that deletes or disables a user, or changes a password, also
+// ends that user's sessions. All changes to users must be written through it.
+func (s *Sessions) Guard(st store.Store) store.Store { return revokingStore{st, s} }
 
-type guardedStore struct {
+type revokingStore struct {
 	store.Store
 	sessions *Sessions
 }
 
 // Txn implements store.Store.
-func (g guardedStore) Txn(ctx context.Context, txn store.Txn) (int64, error) {
+func (g revokingStore) Txn(ctx context.Context, txn store.Txn) (int64, error) {
 	if slices.ContainsFunc(txn.Then, func(op store.Op) bool {
 		path, isFile := strings.CutPrefix(op.Key, model.ConfigPrefix)
 		return isFile && slices.Contains(loginFiles(), path)

@@ -37,23 +37,23 @@ import (
 // streamTimeout is the timeout for a stream that should have been closed.
 const streamTimeout = 4 * time.Minute
 
-// pair has the accounts of two nodes on one store. Each console on n2 is that of guest 102.
-type pair struct {
+// twoNodes has the account services of two nodes on one store. Each console on n2 is that of guest 102.
+type twoNodes struct {
 	*agenttest.Node
 	t      *testing.T
 	n1, n2 *httptest.Server
 	other  *accounts.Service // of n2
 }
 
-type silentConsoles struct{ api.Guests }
+type idleConsoles struct{ api.Guests }
 
-func (silentConsoles) Console(context.Context, model.VMID, string) (io.ReadWriteCloser, error) {
+func (idleConsoles) Console(context.Context, model.VMID, string) (io.ReadWriteCloser, error) {
 	near, _ := net.Pipe()
 	return near, nil
 }
 
-func newPair(t *testing.T) *pair {
-	p := &pair{Node: agenttest.NewNode(t), t: t}
+func newTwoNodes(t *testing.T) *twoNodes {
+	p := &twoNodes{Node: agenttest.NewNode(t), t: t}
 	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
 	testutil.Must(t, os.WriteFile(filepath.Join(dir, "unix_chkpwd"), []byte("#!/bin/sh\n"), 0o700))
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
@@ -72,7 +72,7 @@ func newPair(t *testing.T) *pair {
 
 	b1 := p.Member.Backend
 	b2 := b1
-	b2.Access, b2.Guests = p.other, silentConsoles{b2.Guests}
+	b2.Access, b2.Guests = p.other, idleConsoles{b2.Guests}
 	b2.Peers = peer.New(peer.Deps{Node: "n2", Log: log, Cache: cache, Roster: state.Roster{Cache: cache}})
 	p.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
 	p.Put(model.GuestConfigKey("n2", 102), "name: mail\n")
@@ -90,26 +90,26 @@ func newPair(t *testing.T) *pair {
 	return p
 }
 
-func (p *pair) setRootPassword(hash string) {
+func (p *twoNodes) setRootPassword(hash string) {
 	path := p.Member.Sessions.Shadow.Path
 	testutil.Must(p.t, os.WriteFile(path+"+", []byte("root:"+hash+":19000:0:99999:7:::\n"), 0o600))
 	testutil.Must(p.t, os.Rename(path+"+", path))
 }
 
 // step runs the background work of n1, and waits until n2 has seen the result.
-func (p *pair) step() {
+func (p *twoNodes) step() {
 	p.t.Helper()
 	testutil.Must(p.t, p.Member.Sessions.Step(p.t.Context(), testutil.Value(p.Member.Accounts.AccessDB())(p.t)))
 	testutil.Must(p.t, state.AwaitCached(p.t.Context(), p.Other, p.other.Cache, accounts.RevocationsKey))
 }
 
-func (p *pair) run(commands string) { p.t.Helper(); clitest.Run(p.t, p.Member.Backend, commands) }
+func (p *twoNodes) run(commands string) { p.t.Helper(); clitest.Run(p.t, p.Member.Backend, commands) }
 
-func (p *pair) addUser(id string) {
+func (p *twoNodes) addUser(id string) {
 	p.run("sauh user add " + id + " --password-stdin\nsauh acl add /vms " + id + " PVEVMUser")
 }
 
-func (p *pair) request(srv *httptest.Server, line string, h http.Header, form url.Values) *http.Response {
+func (p *twoNodes) request(srv *httptest.Server, line string, h http.Header, form url.Values) *http.Response {
 	p.t.Helper()
 	method, path, _ := strings.Cut(line, " ")
 	r := testutil.Value(http.NewRequestWithContext(testutil.Context(p.t, streamTimeout), method,
@@ -122,7 +122,7 @@ func (p *pair) request(srv *httptest.Server, line string, h http.Header, form ur
 }
 
 // call returns the data of a response, and whether the request has succeeded.
-func (p *pair) call(srv *httptest.Server, line string, h http.Header, form url.Values) (map[string]any, bool) {
+func (p *twoNodes) call(srv *httptest.Server, line string, h http.Header, form url.Values) (map[string]any, bool) {
 	p.t.Helper()
 	resp := p.request(srv, line, h, form)
 	defer resp.Body.Close()
@@ -137,7 +137,7 @@ type login struct {
 	header       http.Header
 }
 
-func (p *pair) logIn(user, password string) login {
+func (p *twoNodes) logIn(user, password string) login {
 	p.t.Helper()
 	data, ok := p.call(p.n1, "POST /access/ticket", nil, url.Values{"username": {user}, "password": {password}})
 	if !ok {
@@ -149,14 +149,14 @@ func (p *pair) logIn(user, password string) login {
 	return l
 }
 
-func (p *pair) logOut(l login) {
+func (p *twoNodes) logOut(l login) {
 	p.t.Helper()
 	if _, ok := p.call(p.n1, "DELETE /sauh/session", http.Header{"Cookie": l.header["Cookie"]}, nil); !ok {
 		p.t.Errorf("%s cannot log out", l.user)
 	}
 }
 
-func (p *pair) addToken(l login, name, comment string) http.Header {
+func (p *twoNodes) addToken(l login, name, comment string) http.Header {
 	p.t.Helper()
 	data, ok := p.call(p.n1, "POST /access/users/"+l.user+"/token/"+name, l.header,
 		url.Values{"privsep": {"0"}, "comment": {comment}})
@@ -167,7 +167,7 @@ func (p *pair) addToken(l login, name, comment string) http.Header {
 }
 
 // want checks on which nodes the credentials work.
-func (p *pair) want(what string, h http.Header, n1, n2 bool) {
+func (p *twoNodes) want(what string, h http.Header, n1, n2 bool) {
 	p.t.Helper()
 	_, got1 := p.call(p.n1, "GET /version", h, nil)
 	_, got2 := p.call(p.n2, "GET /version", h, nil)
@@ -177,7 +177,7 @@ func (p *pair) want(what string, h http.Header, n1, n2 bool) {
 }
 
 // openStreams opens a console on n2 through n1, and an event stream. The result waits until the server ends both.
-func (p *pair) openStreams(what string, h http.Header) (await func()) {
+func (p *twoNodes) openStreams(what string, h http.Header) (await func()) {
 	p.t.Helper()
 	ctx := testutil.Context(p.t, streamTimeout)
 	ws, _, err := websocket.Dial(ctx, p.n1.URL+api.Prefix+"/sauh/nodes/n2/qemu/102/console",
@@ -198,7 +198,7 @@ func (p *pair) openStreams(what string, h http.Header) (await func()) {
 }
 
 func TestRevokedSessionsAndTheirStreamsEndOnEveryNode(t *testing.T) {
-	p := newPair(t)
+	p := newTwoNodes(t)
 	p.addUser("bystander@pve")
 	bystander := p.logIn("bystander@pve", clitest.Stdin)
 	editFile := func(old, next string) {
@@ -256,7 +256,7 @@ func TestRevokedSessionsAndTheirStreamsEndOnEveryNode(t *testing.T) {
 }
 
 func TestALogoutEndsAllTicketsOfOneSession(t *testing.T) {
-	p := newPair(t)
+	p := newTwoNodes(t)
 	p.addUser("joe@pve")
 	first, second := p.logIn("joe@pve", clitest.Stdin), p.logIn("joe@pve", clitest.Stdin)
 	renewed, root := p.logIn("joe@pve", first.ticket), p.logIn(access.Root, "any")
@@ -284,7 +284,7 @@ func TestALogoutEndsAllTicketsOfOneSession(t *testing.T) {
 }
 
 func TestARenewedTicketKeepsTheLifetimeOfItsSession(t *testing.T) {
-	p := newPair(t)
+	p := newTwoNodes(t)
 	p.addUser("joe@pve")
 	p.logIn("joe@pve", clitest.Stdin)
 	p.step()
@@ -303,7 +303,7 @@ func TestARenewedTicketKeepsTheLifetimeOfItsSession(t *testing.T) {
 }
 
 func TestLoginsAndLogoutsWorkWithoutQuorum(t *testing.T) {
-	p := newPair(t)
+	p := newTwoNodes(t)
 	p.addUser("joe@pve")
 	oldRoot := p.logIn(access.Root, "any")
 	p.step()
@@ -336,7 +336,7 @@ func TestLoginsAndLogoutsWorkWithoutQuorum(t *testing.T) {
 }
 
 func TestALogoutWithoutQuorumOutlastsARestartOfTheAgent(t *testing.T) {
-	p := newPair(t)
+	p := newTwoNodes(t)
 	p.addUser("joe@pve")
 	joe := p.logIn("joe@pve", clitest.Stdin)
 	p.step()
@@ -359,7 +359,7 @@ func TestALogoutWithoutQuorumOutlastsARestartOfTheAgent(t *testing.T) {
 }
 
 func TestSessionsAreShortInARealmThatCannotReportADisabledUser(t *testing.T) {
-	p := newPair(t)
+	p := newTwoNodes(t)
 	p.logIn(access.Root, "any")
 	p.Put(model.ConfigPrefix+access.RealmsFile, "openid: sso\n\tissuer-url https://login.invalid\n\tclient-id sauh\n\n"+
 		"ad: blind\n\tdomain example.invalid\n\tserver1 dc.invalid\n\n"+
@@ -391,7 +391,7 @@ func TestSessionsAreShortInARealmThatCannotReportADisabledUser(t *testing.T) {
 }
 
 func TestLoginsAndRepeatedLogoutsWriteNothing(t *testing.T) {
-	p := newPair(t)
+	p := newTwoNodes(t)
 	l := p.logIn(access.Root, "any")
 	p.logOut(l)
 	p.step()

@@ -53,14 +53,14 @@ type runner struct {
 	heldSince, lastAnnounced, certVerifiedAt time.Duration
 }
 
-// renewalID identifies one lease renewal of the holder.
+// renewalID identifies one lease renewal of the holder, the node that has the cluster address.
 type renewalID struct {
 	node, boot string
 	seq        uint64
 }
 
-// Run takes, holds and releases the address until ctx is done. It then releases the address, so that another node can
-// take it at once.
+// Run takes, holds and releases the cluster address, the floating IP address of the web UI and the API, until ctx is
+// done. It then releases the address, so that another node can take it at once.
 func (s *Service) Run(ctx context.Context) {
 	r := &runner{Service: s}
 	changed, unsubscribe := s.d.Cache.Subscribe(floating.Prefix)

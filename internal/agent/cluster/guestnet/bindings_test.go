@@ -21,7 +21,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// frameSocket sends and receives the frames of a guest's NIC.
+// frameSocket returns a socket that sends and receives the frames of a guest's NIC. These tests use it to check port
+// bindings, the anti-spoofing filters that limit a NIC to its own MAC and IP addresses.
 func (g fakeGuest) frameSocket() (fd int) {
 	const allProtocols = unix.ETH_P_ALL << 8 // in network byte order
 	testutil.Must(g.t, g.do(func() error {
@@ -42,7 +43,7 @@ func (g fakeGuest) frameSocket() (fd int) {
 
 func u16(n int) []byte { return binary.BigEndian.AppendUint16(nil, uint16(n)) }
 
-// The following return an Ethernet type with its payload, which ends in the name of the case.
+// The following return an Ethernet type with its payload, which ends in the name of the test case.
 
 func arp(mac []byte, address netip.Addr) func(string) []byte {
 	return func(name string) []byte {
@@ -51,7 +52,7 @@ func arp(mac []byte, address netip.Addr) func(string) []byte {
 	}
 }
 
-// udp has the MAC address where a DHCP message has that of its client.
+// udp puts the MAC address at the offset of a DHCP message's client address.
 func udp(from netip.Addr, port int, mac []byte) func(string) []byte {
 	return func(name string) []byte {
 		data := slices.Concat(make([]byte, 28), mac, []byte(name))
@@ -79,7 +80,7 @@ func tagged(inner func(string) []byte) func(string) []byte {
 }
 
 func TestNICCannotSpoofSourceAddresses(t *testing.T) {
-	s, n := newSite(t), private("net", 7, "10.50.0.0/24")
+	s, n := newTestbed(t), private("net", 7, "10.50.0.0/24")
 	s.apply(n)
 	sender, neighbor := s.boot("n1", 100, "a", "net", ""), s.boot("n1", 101, "b", "net", "")
 	shared, gateway := netip.MustParseAddr("10.50.0.2"), n.Subnets[0].Gateway
@@ -115,7 +116,7 @@ func TestNICCannotSpoofSourceAddresses(t *testing.T) {
 	send := func(mac, payload []byte) {
 		testutil.Value(unix.Write(out, slices.Concat([]byte{255, 255, 255, 255, 255, 255}, mac, payload)))(t)
 	}
-	// arrives sends a frame that always passes behind each one, so that it need not wait for what was dropped.
+	// arrives follows each frame with one that always passes, so that it needs no timeout to detect a dropped frame.
 	arrives := func(mac, payload []byte, name string) (arrived bool) {
 		send(mac, payload)
 		send(own, arp(own, sender.address)("end"))
@@ -213,7 +214,7 @@ func TestGuestCannotUseNetworkIfPortBindingFails(t *testing.T) {
 }
 
 func TestTheGatewayAnswersForDNSServersThatAGuestCannotReach(t *testing.T) {
-	s, n := newSite(t), private("net", 7, "10.50.0.0/24")
+	s, n := newTestbed(t), private("net", 7, "10.50.0.0/24")
 	n.Subnets[0].Allow = []netip.Prefix{netip.MustParsePrefix("10.10.1.253/32")}
 	s.apply(n, private("former", 8, "10.51.0.0/24"))
 	g := s.boot("n1", 100, "web", "net", "")

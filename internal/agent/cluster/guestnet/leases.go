@@ -42,8 +42,8 @@ func (g guest) uses(l sdn.Lease) bool {
 	return slices.ContainsFunc(g.nics, func(nic sdn.NIC) bool { return nic.Network == l.Network && nic.MAC == l.MAC })
 }
 
-// leaseFor brings the leases and forwards of a guest of this node in line with its NICs. A NIC that cannot get an
-// address does not keep the others from getting theirs.
+// leaseFor brings the address leases and port forwards of a guest of this node in line with its NICs. A NIC that cannot
+// get an address does not keep the others from getting theirs.
 func (s *Service) leaseFor(ctx context.Context, id model.VMID) error {
 	var refused error
 	err := s.change(ctx, "lease an address", func(v view, c *changes) error {

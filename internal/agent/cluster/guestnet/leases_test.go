@@ -21,7 +21,8 @@ func TestNodesThatCompeteForTheLastAddressesLeaseEachOnce(t *testing.T) {
 	c.apply(private("net", 1, "10.50.0.0/27")) // 30 addresses, less the gateway and three nodes
 	nodeOf := func(id model.VMID) string { return fmt.Sprint("n", id%3+1) }
 	for id := model.VMID(100); id < 130; id++ {
-		c.create(nodeOf(id), id, "g", "net", "lock: create\n") // so that only Ready leases
+		// the lock keeps anything but Ready from leasing an address
+		c.create(nodeOf(id), id, "g", "net", "lock: create\n")
 	}
 	errs := make([]error, 30)
 	var wg sync.WaitGroup

@@ -21,7 +21,7 @@ import (
 )
 
 func TestAGuestKeepsItsNameAndItsConnectionsWhenItMigrates(t *testing.T) {
-	s := newSite(t)
+	s := newTestbed(t)
 	s.apply(private("net", 7, "10.50.0.0/24"))
 	web, db := s.boot("n1", 100, "Web.example.org", "net", ""), s.boot("n2", 101, "db", "net", "")
 	if want := "router=10.50.0.1 dns=10.50.0.1 domain=net.internal mtu=1450"; web.options != want {
@@ -38,7 +38,7 @@ func TestAGuestKeepsItsNameAndItsConnectionsWhenItMigrates(t *testing.T) {
 			s.migrate(web, fmt.Sprint("n", i), node)
 		}
 		for _, c := range open {
-			echoes(t, c)
+			wantEcho(t, c)
 		}
 		outgoing, from := web.connect("192.0.2.10:80")
 		if want := fmt.Sprint("10.10.1.", i+1); from != want {
@@ -68,7 +68,7 @@ func TestAGuestKeepsItsNameAndItsConnectionsWhenItMigrates(t *testing.T) {
 }
 
 func TestFirewallsOfGuestsAndNodesLetTheNetworkWork(t *testing.T) {
-	s := newSite(t)
+	s := newTestbed(t)
 	n := private("net", 7, "10.50.0.0/24")
 	s.apply(n)
 	cluster := testutil.Value(firewall.Parse(firewall.OfCluster, []byte("[OPTIONS]\nenable: 1\npolicy_in: DROP\n")))(t)
@@ -96,16 +96,16 @@ func TestFirewallsOfGuestsAndNodesLetTheNetworkWork(t *testing.T) {
 		g.machine: "192.0.2.10:80", s.outside: "10.10.1.1:2222", s.router: "10.10.1.2:2222",
 	} {
 		c, _ := client.connect(address)
-		echoes(t, c)
+		wantEcho(t, c)
 	}
 	testutil.Eventually(t, "DNS responds", func() bool {
 		return g.lookup("web.net.internal.", "10.50.0.1") == g.address.String()
 	})
-	s.outside.blocked("10.10.1.1:8080", "10.10.1.2:8080")
+	s.outside.wantBlocked("10.10.1.1:8080", "10.10.1.2:8080")
 }
 
 func TestGuestsReachNeitherTheClusterNorOtherNetworks(t *testing.T) {
-	s := newSite(t)
+	s := newTestbed(t)
 	open, closed := private("open", 7, "10.50.0.0/24"), private("closed", 8, "10.51.0.0/24")
 	closed.Subnets[0].SNAT = false
 	s.write(map[string][]byte{
@@ -128,8 +128,8 @@ func TestGuestsReachNeitherTheClusterNorOtherNetworks(t *testing.T) {
 		"10.10.1.1:80", "10.10.1.2:80", "10.10.2.1:80", "10.10.2.2:80", "10.50.0.1:80", "10.50.0.254:80",
 		"192.0.2.20:80",
 	}
-	a.blocked(append(cluster, b.server(), "10.10.1.254:80", "192.0.2.10:2049")...)
-	b.blocked(append(cluster, a.server(), "192.0.2.10:80")...)
+	a.wantBlocked(append(cluster, b.server(), "10.10.1.254:80", "192.0.2.10:2049")...)
+	b.wantBlocked(append(cluster, a.server(), "192.0.2.10:80")...)
 	if got := a.lookup("b.closed.internal.", "10.51.0.1"); got != "" {
 		t.Errorf("another network's DNS server answered %s", got)
 	}
@@ -137,29 +137,29 @@ func TestGuestsReachNeitherTheClusterNorOtherNetworks(t *testing.T) {
 	// The node has not become a router for other machines.
 	s.router.sh("ip route add 10.50.0.0/24 via 10.10.1.1; ip route add 10.10.2.0/24 via 10.10.1.1")
 	s.machines["n2"].sh("ip route add 192.0.2.10 via 10.10.2.1")
-	s.outside.blocked(a.server(), "10.50.0.1:80", "10.10.2.2:80")
+	s.outside.wantBlocked(a.server(), "10.50.0.1:80", "10.10.2.2:80")
 	s.machines["n2"].sh("ip route del 192.0.2.10")
 
 	// A machine that is no peer cannot use the tunnel.
 	s.router.sh(`ip link add name vx up type vxlan id 7 dstport 4789 remote 10.10.1.1 local 10.10.1.254
 		ip addr add 10.50.0.2/24 dev vx metric 1; ip route del 10.50.0.0/24 via 10.10.1.1`)
-	s.router.blocked(a.server())
+	s.router.wantBlocked(a.server())
 
 	open.Subnets[0].Allow = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}
 	s.apply(closed, open)
 	a.connect("10.10.1.254:80")
-	a.blocked(append(cluster, b.server())...)
+	a.wantBlocked(append(cluster, b.server())...)
 
 	only := sdn.Forward{
 		Protocol: "tcp", Port: 2222, VMID: 101, GuestPort: 22, Source: netip.MustParsePrefix("192.0.2.0/24"),
 	}
 	testutil.Value(s.nodes["n3"].AddForward(t.Context(), only))(t)
 	s.outside.connect("10.10.1.3:2222")
-	s.router.blocked("10.10.1.3:2222")
+	s.router.wantBlocked("10.10.1.3:2222")
 }
 
 func TestATunnelOverIPv6CarriesFullPacketsOnlyBetweenItsPeers(t *testing.T) {
-	s := newSite(t)
+	s := newTestbed(t)
 	n := private("net", 7, "10.50.0.0/24")
 	for name, m := range s.machines {
 		m.sh("ip addr add fd00::%s/64 dev vmbr0 nodad", name[1:])
@@ -171,16 +171,16 @@ func TestATunnelOverIPv6CarriesFullPacketsOnlyBetweenItsPeers(t *testing.T) {
 		t.Errorf("DHCP offered %q", a.options)
 	}
 	c, _ := a.connect(b.server())
-	echoes(t, c)
+	wantEcho(t, c)
 
 	s.router.sh(`ip addr add fd00::fe/64 dev lan nodad
 		ip link add name vx up type vxlan id 7 dstport 4789 remote fd00::1 local fd00::fe
 		ip addr add 10.50.0.2/24 dev vx`)
-	s.router.blocked(a.server())
+	s.router.wantBlocked(a.server())
 }
 
 func TestAReleasedAddressServesTheNextGuestAtOnce(t *testing.T) {
-	s := newSite(t)
+	s := newTestbed(t)
 	n := private("net", 7, "10.50.0.0/24")
 	only := netip.MustParseAddr("10.50.0.9")
 	n.Type, n.Subnets[0].Ranges = sdn.Simple, []sdn.Range{{Start: only, End: only}}
@@ -193,7 +193,7 @@ func TestAReleasedAddressServesTheNextGuestAtOnce(t *testing.T) {
 }
 
 func TestVLANNetworksConnectOnlyTheirOwnGuests(t *testing.T) {
-	s := newSite(t)
+	s := newTestbed(t)
 	vlan := func(name string, tag int) sdn.Network {
 		return sdn.Network{Name: name, Zone: "z", Type: sdn.VLAN, Bridge: "vmbr0", Tag: tag}
 	}
@@ -204,12 +204,12 @@ func TestVLANNetworksConnectOnlyTheirOwnGuests(t *testing.T) {
 	}
 	s.machines["n1"].serve(22)
 	conn, _ := a.connect("10.10.1.101:22")
-	echoes(t, conn)
-	a.blocked("10.10.1.102:22", "10.10.1.1:22")
+	wantEcho(t, conn)
+	a.wantBlocked("10.10.1.102:22", "10.10.1.1:22")
 }
 
 func TestNodeReportsRepairsAndTearsDownItsNetworks(t *testing.T) {
-	s := newSite(t)
+	s := newTestbed(t)
 	const describe = "ip -o link | cut -d: -f2; ip route; nft list ruleset; cat /proc/sys/net/ipv4/conf/*/forwarding"
 	n1 := s.machines["n1"]
 	before := n1.sh(describe)
@@ -227,9 +227,9 @@ func TestNodeReportsRepairsAndTearsDownItsNetworks(t *testing.T) {
 	a, b := s.boot("n1", 100, "a", "net", ""), s.boot("n2", 101, "b", "net", "")
 	a.connect(b.server())
 
-	// An overlap that passes takes only the gateway away.
+	// A temporary overlap removes only the gateway.
 	n1.sh("ip addr add 10.50.7.1/16 dev eth1")
-	s.boot("n2", 102, "c", "net", "") // a change, so that the node looks again
+	s.boot("n2", 102, "c", "net", "") // any change makes the node check again
 	testutil.Eventually(t, "the overlap is reported", func() bool {
 		return len(s.nodes["n1"].Apply(t.Context()).Problems) > 0
 	})
@@ -252,7 +252,7 @@ func TestNodeReportsRepairsAndTearsDownItsNetworks(t *testing.T) {
 // BenchmarkThroughput compares two guests on different nodes with two on a tunnel that is set up by hand, on nodes
 // without any rules.
 func BenchmarkThroughput(b *testing.B) {
-	plain, managed := newSite(b), newSite(b)
+	plain, managed := newTestbed(b), newTestbed(b)
 	for node, peer := range map[string]string{"n1": "2", "n2": "1"} {
 		plain.machines[node].sh(`ip link add name net up type bridge
 			ip link add name vx up mtu 1450 master net type vxlan id 7 dstport 4789 remote 10.10.1.%s`, peer)

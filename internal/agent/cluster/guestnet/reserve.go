@@ -11,8 +11,9 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// Reserve creates a manual lease, which replaces any lease that the MAC address has in the network. Without a MAC
-// address, it only keeps the address from being leased. Errors: model.ErrExists, model.ErrNotFound, model.ErrInvalid.
+// Reserve creates a manual IP address lease, which replaces any lease that the MAC address has in the network. Without
+// a MAC address, it only keeps the address from being leased. Errors: model.ErrExists, model.ErrNotFound,
+// model.ErrInvalid.
 func (s *Service) Reserve(ctx context.Context, l sdn.Lease) error {
 	if l.MAC != "" {
 		mac, err := net.ParseMAC(l.MAC)

@@ -76,7 +76,8 @@ type Service struct {
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service { return &Service{Deps: d, indexed: -1, resolved: map[string][]netip.Addr{}} }
 
-// Applied returns the networks in force. The caller must not change them.
+// Applied returns the networks in force, that is, the SDN configuration as of its last apply. The caller must not
+// change them.
 func (s *Service) Applied() (sdn.Applied, error) {
 	r, err := storecache.Get[sdn.Applied](s.Cache.Snapshot(), sdn.AppliedKey)
 	return r.Value, err

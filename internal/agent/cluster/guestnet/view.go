@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// view is the networks and their users at one revision.
+// view holds the guest networks, with their nodes, guests, IP address leases and port forwards, at one store revision.
 type view struct {
 	storecache.Snapshot
 

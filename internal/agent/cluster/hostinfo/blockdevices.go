@@ -62,8 +62,8 @@ func (d *blockDevice) probe(ctx context.Context) {
 }
 
 // diskPath returns the device node of a disk. It returns "" for RAM disks, optical drives, volumes, and host disks for
-// which a container has no device node. A loop device counts as a disk only if it was given another name, as in the
-// lab.
+// which a container has no device node. A loop device counts as a disk only if it was given another name, as in the lab
+// (a simulated cluster on one host).
 func (d blockDevice) diskPath(nodes []string) string {
 	virtual := slices.ContainsFunc([]string{"/dev/zram", "/dev/zd", "/dev/rbd", "/dev/nbd"}, func(prefix string) bool {
 		return strings.HasPrefix(d.Path, prefix)

@@ -20,7 +20,7 @@ func (v *lxcVersion) get() string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.found == "" {
-		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second) // only guards against a hang
+		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second) // only prevents a hang
 		defer cancel()
 		v.found = lxc.Version(ctx)
 	}

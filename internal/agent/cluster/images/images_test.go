@@ -29,8 +29,8 @@ import (
 	"sauh.dev/sauh/internal/vm/osimage"
 )
 
-// site is a node with the storage nas, and a publisher that is its source "site" and has the VM image a:1.
-type site struct {
+// fixture is a node with the storage nas, and an image server that is its source "site" and has the VM image a:1.
+type fixture struct {
 	*agenttest.Node
 	*imagetest.Publisher
 	t      *testing.T
@@ -38,34 +38,34 @@ type site struct {
 	dir    string
 }
 
-func newSite(t *testing.T) *site {
-	s := &site{Node: agenttest.NewNode(t), Publisher: imagetest.New(t), t: t}
+func newFixture(t *testing.T) *fixture {
+	s := &fixture{Node: agenttest.NewNode(t), Publisher: imagetest.New(t), t: t}
 	s.images, s.dir = s.Member.Images, s.StorageFor("nas", "import,vztmpl")
 	s.release("first")
 	testutil.Must(t, s.add("site", catalog.TypeIndex, "index.json"))
 	return s
 }
 
-func (s *site) release(content string) {
+func (s *fixture) release(content string) {
 	sum := s.Publisher.Put("a.raw", content)
 	s.Publish(catalog.Image{Name: "a:1", Kind: catalog.VM, User: "joe", URL: "a.raw", Checksum: sum})
 }
 
-func (s *site) add(name, typ, file string) error {
+func (s *fixture) add(name, typ, file string) error {
 	return s.images.AddImageSource(s.t.Context(), name, typ,
 		map[string]string{"url": s.URL + "/" + file, "key": base64.StdEncoding.EncodeToString(s.Key)})
 }
 
-func (s *site) ensure(on *images.Service, preferred string) (string, error) {
+func (s *fixture) ensure(on *images.Service, preferred string) (string, error) {
 	return on.Ensure(s.t.Context(), images.Request{Name: "a:1", Kind: model.VM, Storage: preferred}, s.t.Logf)
 }
 
-func (s *site) pull() error {
+func (s *fixture) pull() error {
 	p := api.ImagePull{Name: "a:1", Kind: catalog.VM, Allowed: func(string) bool { return true }}
 	return s.Run(s.images.PullImage(s.t.Context(), p))
 }
 
-func (s *site) wantContent(volid, want string) {
+func (s *fixture) wantContent(volid, want string) {
 	s.t.Helper()
 	path := testutil.Value(s.Member.Storages.VolumePath(s.t.Context(), volid))(s.t)
 	if got, err := os.ReadFile(path); string(got) != want {
@@ -74,7 +74,7 @@ func (s *site) wantContent(volid, want string) {
 }
 
 // wantFiles also counts hidden files.
-func (s *site) wantFiles(want int) {
+func (s *fixture) wantFiles(want int) {
 	s.t.Helper()
 	var files []string
 	for _, pattern := range []string{s.dir + "/import/*", s.dir + "/template/cache/*", s.images.Dir + "/downloads/*"} {
@@ -93,7 +93,7 @@ func wantFailure(t *testing.T, err error, want string) {
 }
 
 func TestACachedImageNeedsNoSourceAndIsNeverReplaced(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	first := testutil.Value(s.ensure(s.images, ""))(t)
 	s.release("second")
 	s.Requests()
@@ -122,7 +122,7 @@ func TestACachedImageNeedsNoSourceAndIsNeverReplaced(t *testing.T) {
 }
 
 func TestConcurrentImagePullsDownloadOncePerNode(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	deps := s.images.Deps
 	deps.Dir = t.TempDir()
 	other := images.New(deps)
@@ -151,7 +151,7 @@ func TestConcurrentImagePullsDownloadOncePerNode(t *testing.T) {
 }
 
 func TestAFailedPullLeavesNothing(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	s.Publisher.Put("a.raw", "tampered")
 	wantFailure(t, s.pull(), "checksum mismatch")
 	s.Publisher.Put("index.json", `{"images": []}`)
@@ -167,7 +167,7 @@ func TestAFailedPullLeavesNothing(t *testing.T) {
 
 func TestDownloadUsesThePreferredStorageOrASharedOne(t *testing.T) {
 	for preferred, want := range map[string]string{"local": "local:", "disks": "shared:"} {
-		s := newSite(t)
+		s := newFixture(t)
 		disks := "dir: disks\n\tpath " + t.TempDir() + "\n\tcontent images\n"
 		s.Node.Put(state.StorageCfgKey, disks)
 		_, err := s.ensure(s.images, preferred)
@@ -186,7 +186,7 @@ func TestDownloadUsesThePreferredStorageOrASharedOne(t *testing.T) {
 }
 
 func TestSourcesAreVerifiedBeforeTheyAreSavedAndPrecedeTheBuiltinOnes(t *testing.T) {
-	s, ctx := newSite(t), t.Context()
+	s, ctx := newFixture(t), t.Context()
 	s.images.Builtin = []catalog.Source{{
 		Name: "debian", Builtin: true, Images: []catalog.Image{{Name: "a:1", Kind: catalog.VM, Source: "debian"}},
 	}}
@@ -221,14 +221,14 @@ func TestSourcesAreVerifiedBeforeTheyAreSavedAndPrecedeTheBuiltinOnes(t *testing
 }
 
 func TestAnImageThatWasJustPublishedIsFound(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	s.Publish(catalog.Image{Name: "b", Kind: catalog.CT, URL: "b.tar", Checksum: s.Publisher.Put("b.tar", "b")})
 	s.wantContent(testutil.Value(s.images.Ensure(t.Context(), images.Request{Name: "b", Kind: model.CT}, t.Logf))(t),
 		"b")
 }
 
 func TestTheBuilderBuildsAnImageOnce(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	s.Node.Put(model.ConfigPrefix+"datacenter.cfg", "http_proxy: "+s.URL+"\n")
 	var builds []string
 	built := filepath.Join(t.TempDir(), "built")
@@ -249,7 +249,7 @@ func TestTheBuilderBuildsAnImageOnce(t *testing.T) {
 }
 
 func TestATemplateIsDownloadedUnderThePublishersName(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	const name = "debian-13-standard_13.1-1_amd64.tar.zst"
 	s.Publisher.Put("system/"+name, "template")
 	s.PutSigned("aplinfo.dat", fmt.Sprintf("Package: debian-13-standard\nVersion: 13.1-1\nType: lxc\nOS: debian-13\n"+
@@ -272,7 +272,7 @@ func TestATemplateIsDownloadedUnderThePublishersName(t *testing.T) {
 }
 
 func TestACompressedURLIsVerifiedAndDecompressed(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	var packed strings.Builder
 	w := gzip.NewWriter(&packed)
 	io.WriteString(w, "disk")

@@ -61,7 +61,7 @@ func imageFor(t *testing.T, architecture string) mutate.IndexAddendum {
 
 func TestAnImageFromARegistryBecomesATemplate(t *testing.T) {
 	address, data := startRegistry(t)
-	s, ctx, repo := newSite(t), t.Context(), address+"/team/app"
+	s, ctx, repo := newFixture(t), t.Context(), address+"/team/app"
 	native := imageFor(t, runtime.GOARCH)
 	index := mutate.AppendManifests(empty.Index, imageFor(t, "s390x"), native)
 	testutil.Must(t, remote.WriteIndex(testutil.Value(name.NewTag(repo+":1.0"))(t), index))

@@ -17,7 +17,7 @@ import (
 )
 
 func TestDisablingSourceVerificationWarns(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	for _, c := range []struct {
 		form string
 		warn bool
@@ -34,7 +34,7 @@ func TestDisablingSourceVerificationWarns(t *testing.T) {
 }
 
 func TestCachedImageIsNotReusedAfterSourceKeyOrURLChanges(t *testing.T) {
-	s, other := newSite(t), imagetest.New(t)
+	s, other := newFixture(t), imagetest.New(t)
 	testutil.Value(s.ensure(s.images, ""))(t)
 	change := func(key, value, content string) {
 		t.Helper()
@@ -52,7 +52,7 @@ func TestCachedImageIsNotReusedAfterSourceKeyOrURLChanges(t *testing.T) {
 }
 
 func TestNodeThatCannotReadASourceStillListsItsImages(t *testing.T) {
-	s, publisher := newSite(t), imagetest.New(t)
+	s, publisher := newFixture(t), imagetest.New(t)
 	builtin := catalog.Source{Name: "debian", Builtin: true}
 	for _, name := range []string{"a:1", "b", "c"} {
 		builtin.Images = append(builtin.Images, catalog.Image{

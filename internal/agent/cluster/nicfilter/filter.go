@@ -157,7 +157,7 @@ func (f *Filter) localAndIncoming(s storecache.Snapshot) []state.Guest {
 			arrived[id] = at
 		}
 	}
-	intents, _ := state.IntentsIn(s) // an unreadable record is ignored
+	intents, _ := state.IntentsIn(s) // the migration records; an unreadable one is ignored
 	for id, in := range intents {
 		if g, ok := state.GuestOn(s, in.Source, id); ok && in.Target == f.Node {
 			arrived[id] = time.Now()

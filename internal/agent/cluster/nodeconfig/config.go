@@ -33,7 +33,8 @@ type Config struct {
 	WebURL string `json:"web_url"`
 	// LocalStorage is the directory of the storage "local" in a cluster that this node creates; "" for no such storage.
 	LocalStorage string `json:"local_storage"`
-	// StoreQuotaMiB is the size at which this node's copy of the configuration store refuses writes; 0 means 1024.
+	// StoreQuotaMiB is the size at which this node's copy of the configuration store (etcd) refuses writes; 0 means
+	// 1024.
 	StoreQuotaMiB int64 `json:"store_quota_mib,omitempty"`
 	// Lab marks a node of the simulated cluster that `make up` starts. There, `sauh doctor` reports the features that a
 	// lab always lacks as notes instead of problems.
@@ -71,7 +72,7 @@ func DefaultPaths() Paths {
 // APISocket is the agent's local socket.
 func (p Paths) APISocket() string { return filepath.Join(p.Run, "api.sock") }
 
-// GuardSocket is the guard's socket.
+// GuardSocket is the socket of the guard, the node's self-fencing daemon.
 func (p Paths) GuardSocket() string { return filepath.Join(p.Run, "guard.sock") }
 
 // QEMURun is the directory of the guests' sockets, logs and state files.

@@ -50,7 +50,8 @@ func New(d Deps) *Client {
 	return &Client{Deps: d, mux: http.NewServeMux(), transports: map[string]connections{}}
 }
 
-// connections is the connection pool for one member. key combines the member's addresses, boot ID and epoch.
+// connections is the connection pool for one member. key combines the member's addresses, boot ID and epoch (the
+// counter that rises each time it is fenced).
 type connections struct {
 	key string
 	tr  *http.Transport

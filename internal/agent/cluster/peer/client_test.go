@@ -51,7 +51,7 @@ func TestConnectionsAreDroppedAfterAPeerReboots(t *testing.T) {
 	}
 	live(model.Live{Epoch: 1, BootID: "a", Seq: 1})
 	request()
-	live(model.Live{Epoch: 1, BootID: "a", Seq: 2}) // a renewal
+	live(model.Live{Epoch: 1, BootID: "a", Seq: 2}) // a lease renewal
 	request()
 	if len(opened) != 1 || len(closed) != 0 {
 		t.Errorf("%d connections, %d closed, in one boot", len(opened), len(closed))

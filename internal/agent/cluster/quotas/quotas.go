@@ -41,7 +41,7 @@ type Deps struct {
 	Storages *storages.Service
 }
 
-// Service implements quota.Gate and api.Quotas.
+// Service implements api.Quotas, and quota.Gate, through which operations check and reserve their usage.
 type Service struct {
 	Deps
 

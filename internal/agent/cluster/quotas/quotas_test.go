@@ -74,7 +74,7 @@ func (n node) usage() quota.Usage {
 	return n.Member.Quotas.PoolUsage([]string{"class"})["class"]
 }
 
-// state is what a refusal must leave as it was.
+// state returns everything that a refused request must leave unchanged.
 func (n node) state() map[string]string {
 	out := map[string]string{}
 	for key, value := range n.Dump().Keys {
@@ -90,7 +90,7 @@ func (n node) state() map[string]string {
 	return out
 }
 
-func (n node) refuses(what, want string, f func() error) {
+func (n node) wantRefusal(what, want string, f func() error) {
 	n.t.Helper()
 	before := n.state()
 	if err := f(); !errors.Is(err, model.ErrForbidden) || !strings.Contains(err.Error(), want) {
@@ -126,41 +126,41 @@ func TestPoolAtQuotaRejectsAllGrowthWithoutLeftovers(t *testing.T) {
 		"pool 'class' exceeded: cores: 2 of 3 in use"
 	file := model.GuestConfigPath("n1", 100)
 
-	n.refuses("create", cores, func() error { return n.create(101, "class", "sockets", "2") })
-	n.refuses("create with a disk", disk, func() error { return n.create(101, "class", "scsi0", eighth) })
-	n.refuses("create from an image", disk, func() error { return n.create(101, "class", "scsi0", image) })
-	n.refuses("more memory", "memory: 64.0 MiB of 256.0 MiB", func() error { return n.Set("", "", "memory", "257") })
-	n.refuses("default memory", "memory", func() error { return n.Set("", "memory") })
-	n.refuses("new disk", disk, func() error { return n.Set("", "", "scsi1", eighth) })
-	n.refuses("replaced disk", disk, func() error { return n.Set("", "", "scsi0", eighth) })
-	n.refuses("existing volume", disk, func() error { return n.Set("", "", "scsi1", unattached.ID+",size=1M") })
-	n.refuses("existing volume as unused", disk, func() error { return n.Set("", "", "unused0", unattached.ID) })
-	n.refuses("resize", disk, func() error {
+	n.wantRefusal("create", cores, func() error { return n.create(101, "class", "sockets", "2") })
+	n.wantRefusal("create with a disk", disk, func() error { return n.create(101, "class", "scsi0", eighth) })
+	n.wantRefusal("create from an image", disk, func() error { return n.create(101, "class", "scsi0", image) })
+	n.wantRefusal("more memory", "memory: 64.0 MiB of 256.0 MiB", func() error { return n.Set("", "", "memory", "257") })
+	n.wantRefusal("default memory", "memory", func() error { return n.Set("", "memory") })
+	n.wantRefusal("new disk", disk, func() error { return n.Set("", "", "scsi1", eighth) })
+	n.wantRefusal("replaced disk", disk, func() error { return n.Set("", "", "scsi0", eighth) })
+	n.wantRefusal("existing volume", disk, func() error { return n.Set("", "", "scsi1", unattached.ID+",size=1M") })
+	n.wantRefusal("existing volume as unused", disk, func() error { return n.Set("", "", "unused0", unattached.ID) })
+	n.wantRefusal("resize", disk, func() error {
 		return n.run(disks.ResizeDisk(ctx, 100, api.ResizeDiskRequest{Disk: "scsi0", Size: "+128M"}))
 	})
-	n.refuses("clone", disk, func() error {
+	n.wantRefusal("clone", disk, func() error {
 		return n.run(disks.Clone(ctx, 200, api.CloneRequest{NewID: 101, Pool: "class"}))
 	})
-	n.refuses("move that keeps the source", disk, func() error {
+	n.wantRefusal("move that keeps the source", disk, func() error {
 		return n.run(disks.MoveDisk(ctx, 100, api.MoveDiskRequest{Disk: "scsi0", Format: "qcow2"}))
 	})
-	n.refuses("reassign", disk, func() error {
+	n.wantRefusal("reassign", disk, func() error {
 		r := api.ReassignDiskRequest{Disk: "scsi0", Target: 100, TargetDisk: "unused0"}
 		return n.run(disks.ReassignDisk(ctx, 200, r))
 	})
-	n.refuses("pool move", disk, func() error { return n.join(200, "class/ada") })
-	n.refuses("user.cfg", disk, func() error { return n.write("user.cfg", "pool:class::100,200::\n") })
-	n.refuses("guest file", cores, func() error {
+	n.wantRefusal("pool move", disk, func() error { return n.join(200, "class/ada") })
+	n.wantRefusal("user.cfg", disk, func() error { return n.write("user.cfg", "pool:class::100,200::\n") })
+	n.wantRefusal("guest file", cores, func() error {
 		return n.write(file, strings.Replace(n.Get(model.ConfigPrefix+file), "cores: 2", "cores: 4", 1))
 	})
 	testutil.Must(t, n.join(102, "class"))
-	n.refuses("new guest file", cores, func() error { return n.write(model.GuestConfigPath("n1", 102), "cores: 2\n") })
-	n.refuses("import", cores, func() error { return n.Member.Importer.ImportGuest(ctx, 102, []byte("cores: 2\n")) })
-	n.refuses("create outside the pool", "(/vms/101, VM.Allocate)", func() error {
+	n.wantRefusal("new guest file", cores, func() error { return n.write(model.GuestConfigPath("n1", 102), "cores: 2\n") })
+	n.wantRefusal("import", cores, func() error { return n.Member.Importer.ImportGuest(ctx, 102, []byte("cores: 2\n")) })
+	n.wantRefusal("create outside the pool", "(/vms/101, VM.Allocate)", func() error {
 		return n.run(n.Member.Backend.Guests.Create(api.WithUser(ctx, "ada@pve"), request(101, "")))
 	})
 	n.AddRunning(100)
-	n.refuses("pending change", cores, func() error { return n.Set("", "", "cores", "4") })
+	n.wantRefusal("pending change", cores, func() error { return n.Set("", "", "cores", "4") })
 }
 
 func TestADiskCountsUntilItIsDeleted(t *testing.T) {
@@ -190,7 +190,7 @@ func TestRollbackNeedsQuotaForTheSnapshotsSettings(t *testing.T) {
 	testutil.Must(t, n.Set("", "", "cores", "1"))
 	testutil.Must(t, n.create(101, "class"))
 	rollBack := func() error { return n.run(n.Member.Disks.Rollback(ctx, 100, "big", false)) }
-	n.refuses("rollback", "cores: 2 of 4 in use, 3 more", rollBack)
+	n.wantRefusal("rollback", "cores: 2 of 4 in use, 3 more", rollBack)
 	testutil.Must(t, n.DestroyGuest(101))
 	testutil.Must(t, rollBack())
 }
@@ -199,7 +199,7 @@ func TestSavedMemoryNeedsDiskSpace(t *testing.T) {
 	n := newNode(t, "disk 256M")
 	testutil.Must(t, n.create(100, "class", "scsi0", eighth+",format=qcow2"))
 	n.FakeVM(true)
-	n.refuses("hibernation", "disk: 128.0 MiB of 256.0 MiB in use, 500.0 MiB more", func() error {
+	n.wantRefusal("hibernation", "disk: 128.0 MiB of 256.0 MiB in use, 500.0 MiB more", func() error {
 		return n.run(n.Member.Disks.SuspendToDisk(t.Context(), 100, ""))
 	})
 }
@@ -231,8 +231,8 @@ func TestAContainerNeedsACoresLimit(t *testing.T) {
 	n.Put(model.CT.ConfigKey("n1", 100), "cores: 1\n"+rootfs)
 	n.Put(model.CT.ConfigKey("n1", 101), rootfs)
 	testutil.Must(t, n.join(100, "class"))
-	n.refuses("removing the limit", "set cores", func() error { return n.Set("", "cores") })
-	n.refuses("joining without one", "set cores", func() error { return n.join(101, "class") })
+	n.wantRefusal("removing the limit", "set cores", func() error { return n.Set("", "cores") })
+	n.wantRefusal("joining without one", "set cores", func() error { return n.join(101, "class") })
 
 	n.Put(model.CT.ConfigKey("n1", 100), rootfs)
 	n.limit("cores 0")
@@ -246,7 +246,7 @@ func TestQuotaReservationsAreDroppedAfterAgentRestart(t *testing.T) {
 	testutil.Must(t, err)
 	n.Sync()
 	testutil.Must(t, m.Quotas.Sweep(t.Context()))
-	n.refuses("create during another one", "guests: 1 of 1", func() error { return n.create(101, "class") })
+	n.wantRefusal("create during another one", "guests: 1 of 1", func() error { return n.create(101, "class") })
 	testutil.Must(t, quotas.New(m.Quotas.Deps).Sweep(t.Context()))
 	testutil.Must(t, n.create(101, "class"))
 }
@@ -266,7 +266,7 @@ func (n node) member(name string, beforeTxn func(store.Txn) error) (*agent.Agent
 
 func TestConcurrentCreationOnThreeNodesStaysWithinTheLimit(t *testing.T) {
 	n := newNode(t, "guests 2", "disk 1")
-	// No agent writes its claim before all three have found the pool empty.
+	// No agent writes its quota reservation before all three have found the pool empty.
 	var arrived, done sync.WaitGroup
 	arrived.Add(3)
 	results := make([]error, 3)

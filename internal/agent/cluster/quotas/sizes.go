@@ -19,7 +19,8 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// sweepInterval bounds how long a claim outlives a crash, and how long a changed volume goes unmeasured.
+// sweepInterval bounds how long a claim (an operation's reservation of quota) outlives a crash, and how long a changed
+// volume goes unmeasured.
 const sweepInterval = 10 * time.Second
 
 // measurement has the sizes of the volumes of a guest under a disk limit. The guest's node maintains it, because other

@@ -16,8 +16,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// ticket logs in, and returns the header Authorization.
-func (s site) ticket(user, password string) string {
+// ticket logs in, and returns the Authorization header.
+func (s fixture) ticket(user, password string) string {
 	s.t.Helper()
 	form := url.Values{"username": {user}, "password": {password}}.Encode()
 	w := httptest.NewRecorder()
@@ -31,7 +31,7 @@ func (s site) ticket(user, password string) string {
 	return "PVEAuthCookie=" + response.Data.Ticket
 }
 
-func (s site) token(id string) string {
+func (s fixture) token(id string) string {
 	testutil.Must(s.t, s.Member.Accounts.UpdateAccessDB(s.t.Context(), func(b *access.Database) error {
 		b.Secrets[id] = access.HashToken("secret")
 		return b.AddToken(id, access.Token{})
@@ -40,7 +40,7 @@ func (s site) token(id string) string {
 }
 
 // checker returns a function that runs the next check of accounts, and compares which credentials work afterwards.
-func (s site) checker() func(after, want string, credentials ...string) {
+func (s fixture) checker() func(after, want string, credentials ...string) {
 	now := time.Now()
 	return func(after, want string, credentials ...string) {
 		s.t.Helper()
@@ -61,7 +61,7 @@ func (s site) checker() func(after, want string, credentials ...string) {
 }
 
 func TestSessionsEndWithTheAccountInOpenLDAP(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	var many []string
 	for i := range 150 { // more than one search
 		many = append(many, person(fmt.Sprint("user", i)))

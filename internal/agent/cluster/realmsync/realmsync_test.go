@@ -40,15 +40,15 @@ func group(name string, uids ...string) string {
 	return entry
 }
 
-type site struct {
+type fixture struct {
 	*agenttest.Node
 	*directorytest.Server
 	t *testing.T
 }
 
-// newSite has the realm corp, whose directory has ada and bob in the group ops.
-func newSite(t *testing.T) site {
-	s := site{agenttest.NewNode(t), directorytest.StartOpenLDAP(t), t}
+// newFixture returns a node with the realm corp, whose directory has ada and bob in the group ops.
+func newFixture(t *testing.T) fixture {
+	s := fixture{agenttest.NewNode(t), directorytest.StartOpenLDAP(t), t}
 	s.Add(t, person("ada"), person("bob"), group("ops", "ada", "bob"),
 		"dn: cn=reader,"+base+"\nobjectClass: person\ncn: reader\nsn: reader\nuserPassword: "+clitest.Stdin)
 	s.run(`sauh realm add corp --type ldap --server1 127.0.0.1 --port ` + s.TLSPort +
@@ -58,24 +58,24 @@ func newSite(t *testing.T) site {
 	return s
 }
 
-func (s site) run(table string) {
+func (s fixture) run(table string) {
 	s.t.Helper()
 	clitest.Run(s.t, s.Member.Backend, table)
 }
 
 // login returns the user as whom the login has succeeded, or "".
-func (s site) login(user, password string) string {
+func (s fixture) login(user, password string) string {
 	form := url.Values{"username": {user}, "password": {password}}.Encode()
 	r := httptest.NewRequestWithContext(s.t.Context(), http.MethodPost, "/api2/json/access/ticket",
 		strings.NewReader(form))
 	w := httptest.NewRecorder()
-	server.New(s.Member.Backend, server.Options{}).ServeHTTP(w, r) // a new one has counted no failures
+	server.New(s.Member.Backend, server.Options{}).ServeHTTP(w, r) // a new server has counted no failed logins
 	var response struct{ Data struct{ Username string } }
 	testutil.Must(s.t, json.Unmarshal(w.Body.Bytes(), &response))
 	return response.Data.Username
 }
 
-func (s site) wantLogins(cases ...[3]string) {
+func (s fixture) wantLogins(cases ...[3]string) {
 	s.t.Helper()
 	for _, c := range cases {
 		if got := s.login(c[0], c[1]); got != c[2] {
@@ -85,7 +85,7 @@ func (s site) wantLogins(cases ...[3]string) {
 }
 
 func TestUsersOfOpenLDAPLogInAfterASync(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	s.wantLogins([3]string{"ada@corp", "secret of ada", ""})
 	s.run(`
 sauh realm sync corp --dry-run => added user 'ada@corp'.*nothing was changed
@@ -112,7 +112,7 @@ pveum user modify bob@corp --enable 0`)
 }
 
 func TestWrongSettingsAreRefusedWithARemedy(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	before := s.Get(model.ConfigPrefix + "domains.cfg")
 	s.run(`
 ! sauh realm add two --type ldap --server1 a --user-attr uid => base_dn: is required
@@ -143,7 +143,7 @@ func TestWrongSettingsAreRefusedWithARemedy(t *testing.T) {
 }
 
 func TestConnectionsAreEncryptedAndVerifiedByDefault(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	plain := directorytest.StartOpenLDAPWithoutTLS(t)
 	plain.Add(t, person("ada"))
 	const common = "\tserver1 127.0.0.1\n\tbase_dn " + base + "\n\tuser_attr uid\n\tport "
@@ -169,7 +169,7 @@ pveum realm add api --type ldap --server1 127.0.0.1 --base_dn ` + base + ` --use
 }
 
 func TestTheBindPasswordIsOnlyInItsFile(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	var log, responses strings.Builder
 	handler := server.New(s.Member.Backend, server.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	for _, request := range []string{"PUT /corp?password=hush-hush", "GET /corp", "GET "} {
@@ -196,7 +196,7 @@ sauh realm remove corp => users \(2\) keep their API tokens
 }
 
 func TestSyncReadsAllPagesOrDeletesNoUser(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	var many []string
 	for i := range 600 {
 		many = append(many, person(fmt.Sprint("user", i)))
@@ -238,7 +238,7 @@ sauh realm sync corp --remove-vanished none => warning: the server refers`)
 }
 
 func TestAJobSyncsWhenItIsDue(t *testing.T) {
-	s := newSite(t)
+	s := newFixture(t)
 	const backup = "# mine\nvzdump: nightly\n\tschedule 03:00\n\tall 1\n"
 	s.Put(model.ConfigPrefix+"jobs.cfg", backup)
 	s.run(`
@@ -277,7 +277,7 @@ sauh realm job list -o json => "schedule": "hourly".*"comment": "from HR".*"scop
 
 func TestUsersOfActiveDirectoryLogInAfterASync(t *testing.T) {
 	testutil.Slow(t, "provisions a Samba domain")
-	s := site{agenttest.NewNode(t), directorytest.StartSamba(t), t}
+	s := fixture{agenttest.NewNode(t), directorytest.StartSamba(t), t}
 	const password = "Secret-0f-ada"
 	var quoted strings.Builder // in UTF-16
 	for _, c := range []byte(`"` + password + `"`) {

@@ -47,8 +47,8 @@ func newFixture(t *testing.T, storage, more string) fixture {
 	return f
 }
 
-// replicated has a guest on own with a replica on n2.
-func replicated(t *testing.T, options string) fixture {
+// newReplicatedFixture has a guest on the storage own, with a replica on n2.
+func newReplicatedFixture(t *testing.T, options string) fixture {
 	f := newFixture(t, "own", "")
 	f.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n"+options)
 	f.Put(model.ReplicationPrefix+"100-0", string(state.MustJSON(model.ReplicationState{
@@ -63,8 +63,8 @@ func (f fixture) run(table string) {
 	f.Sync()
 }
 
-// refuses runs commands that must be refused, and change nothing, until the guest is ignored.
-func (f fixture) refuses(rows ...string) {
+// wantRefusals runs commands that must be refused, and change nothing. Each error must suggest the HA state ignored.
+func (f fixture) wantRefusals(rows ...string) {
 	f.t.Helper()
 	config := func() string {
 		return fmt.Sprint(f.Get(model.GuestConfigKey("n1", 100)), f.Get(state.StorageCfgKey), f.Get(state.HARulesKey),
@@ -84,7 +84,7 @@ func (f fixture) refuses(rows ...string) {
 func TestChangesThatPreventRecoveryFromSharedStorageAreRefused(t *testing.T) {
 	f := newFixture(t, "nas", "\n[old]\nsnaptime: 1\nnet0: virtio=02:00:00:00:00:01,bridge=vmbr1\n")
 	f.Put(model.GuestConfigKey("n1", 101), "scsi1: "+f.Allocate("own", 101)+"\n")
-	f.refuses(
+	f.wantRefusals(
 		"vm set 100 --scsi1 own:0.01 => scsi1 is on storage own.*--move-to own",
 		"vm set 100 --scsi1 solo:0.01 => n2 cannot use storage solo of scsi1, and n3",
 		"vm set 100 --scsi1 /dev/null => scsi1 is the local file",
@@ -98,7 +98,7 @@ func TestChangesThatPreventRecoveryFromSharedStorageAreRefused(t *testing.T) {
 }
 
 func TestChangesThatPreventReplicaFailoverAreRefused(t *testing.T) {
-	replicated(t, "\tschedule daily\n").refuses(
+	newReplicatedFixture(t, "\tschedule daily\n").wantRefusals(
 		"vm set 100 --scsi1 own:0.01,replicate=0 => scsi1 .*has replicate=0",
 		"vm set 100 --virtio0 own:100/vm-100-disk-0.raw,replicate=0 => virtio0 .*has replicate=0",
 		"vm set 100 --scsi1 solo:0.01 => n2 cannot use storage solo of scsi1;",
@@ -109,11 +109,11 @@ func TestChangesThatPreventReplicaFailoverAreRefused(t *testing.T) {
 		"replication remove 100-0 => virtio0",
 		"replication remove 100-0 --force => virtio0",
 	)
-	replicated(t, "\tmode sync\n").refuses("vm set 100 --scsi1 own:0.01,cache=unsafe => job 100-0 .*cache=unsafe")
+	newReplicatedFixture(t, "\tmode sync\n").wantRefusals("vm set 100 --scsi1 own:0.01,cache=unsafe => job 100-0 .*cache=unsafe")
 }
 
-// inZone has a guest in the network dmz, which n1 and n2 have on their vmbr0.
-func inZone(t *testing.T) fixture {
+// newZoneFixture has a guest in the network dmz, which n1 and n2 have on their vmbr0.
+func newZoneFixture(t *testing.T) fixture {
 	f := newFixture(t, "nas", "")
 	for _, name := range []string{"n2", "n3"} {
 		f.Put(model.HABridgesPrefix+name, `{"boot_id":"b","bridges":["dmz","vmbr0"]}`)
@@ -128,19 +128,19 @@ sauh api put /cluster/sdn`)
 }
 
 func TestSDNZoneCannotDropTheLastRecoveryNode(t *testing.T) {
-	f := inZone(t)
+	f := newZoneFixture(t)
 	f.run(`
 sauh api put /cluster/sdn/zones/lan nodes=n1,n3
 sauh api put /cluster/sdn
 sauh api put /cluster/sdn/zones/lan nodes=n1`)
-	f.refuses("api put /cluster/sdn => n2 would not be in zone lan.*keep the zone on node n3")
+	f.wantRefusals("api put /cluster/sdn => n2 would not be in zone lan.*keep the zone on node n3")
 }
 
 func TestBridgeCannotBeRemovedFromLastRecoveryNode(t *testing.T) {
 	plain := newFixture(t, "nas", "net0: virtio=02:00:00:00:00:01,bridge=vmbr0\n")
 	testutil.Must(t, plain.Member.Recoverable.CheckBridges("n2", []string{"vmbr0"}))
 	plain.Put(model.HABridgesPrefix+"n3", `{"boot_id":"b","bridges":[]}`)
-	for _, f := range []fixture{plain, inZone(t)} {
+	for _, f := range []fixture{plain, newZoneFixture(t)} {
 		check := f.Member.Recoverable.CheckBridges
 		testutil.WantErrorWith(t, check("n2", []string{"vmbr0"}), model.ErrInvalid, "n2 would have no bridge vmbr0")
 		testutil.Must(t, check("n2", []string{"vmbr7"}))
@@ -149,7 +149,7 @@ func TestBridgeCannotBeRemovedFromLastRecoveryNode(t *testing.T) {
 }
 
 func TestFileWritesThatPreventRecoveryAreRefused(t *testing.T) {
-	f := replicated(t, "\tschedule daily\n")
+	f := newReplicatedFixture(t, "\tschedule daily\n")
 	guest := model.GuestConfigKey("n1", 100)
 	for key, text := range map[string]string{
 		guest:                   f.Get(guest) + "net0: virtio,bridge=vmbr1\n",
@@ -188,16 +188,16 @@ func TestChangeIsCheckedIndependentlyOfEarlierPendingOnes(t *testing.T) {
 
 func TestUnrecoverableGuestAcceptsAnyChange(t *testing.T) {
 	newFixture(t, "solo", "").run("sauh vm set 100 --scsi1 own:0.01 --net0 virtio,bridge=vmbr1")
-	f := replicated(t, "\tschedule daily\n")
+	f := newReplicatedFixture(t, "\tschedule daily\n")
 	f.Delete(model.ReplicationPrefix + "100-0")
 	f.run("sauh replication set 100-0 --disable")
-	f = replicated(t, "\tschedule daily\n")
+	f = newReplicatedFixture(t, "\tschedule daily\n")
 	f.Put(model.LivePrefix+"n2", string(state.MustJSON(model.Live{Fenced: true})))
 	f.run("sauh replication remove 100-0 --force")
 }
 
 func TestCommandsSuggestedByRefusalsSucceed(t *testing.T) {
-	replicated(t, "\tschedule daily\n").run(`
+	newReplicatedFixture(t, "\tschedule daily\n").run(`
 sauh vm set 100 --scsi1 own:0.01
 sauh ha rules add node-affinity near --resources vm:100 --nodes n1,n2,n3 --strict
 sauh vm disk move 100 virtio0 --storage nas
@@ -209,6 +209,6 @@ sauh replication remove 100-0 --force`)
 	f = newFixture(t, "nas", "")
 	f.Member.ReplicaSetup.FreeSpace = func(context.Context, string, string) (int64, error) { return 1 << 40, nil }
 	f.run("sauh replication add 100 --move-to own --to n2\nsauh vm set 100 --scsi1 own:0.01")
-	f = replicated(t, "\tschedule daily\n")
+	f = newReplicatedFixture(t, "\tschedule daily\n")
 	testutil.Must(t, f.Run(f.Member.Backend.Guests.Destroy(t.Context(), 100, api.DestroyRequest{Purge: true})))
 }

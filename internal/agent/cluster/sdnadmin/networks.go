@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// Applied implements api.GuestNetworks.
+// Applied implements api.GuestNetworks. It returns the SDN configuration as of its last apply.
 func (s *Service) Applied() sdn.Applied {
 	// the store cache logs an unreadable record
 	rec, _ := storecache.Get[sdn.Applied](s.Cache.Snapshot(), sdn.AppliedKey)

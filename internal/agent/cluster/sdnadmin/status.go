@@ -97,7 +97,7 @@ func (s *Service) report(ctx context.Context, revision int64, logf func(string, 
 	return nil
 }
 
-// Failures lists, for the doctor, the networks that do not work on this node and why.
+// Failures lists, for `sauh doctor`, the networks that do not work on this node and why.
 func (s *Service) Failures() (out []string) {
 	problems := statusOf(s.Cache.Snapshot(), s.Node).Problems
 	for _, network := range state.SortedKeys(problems) {

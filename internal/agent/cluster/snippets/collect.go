@@ -14,8 +14,8 @@ import (
 // collectBatch is the number of keys that one transaction deletes. Committing one batch triggers the next round.
 const collectBatch = 100
 
-// collect garbage-collects the records that no guest needs, and the content that no record refers to. Every node does
-// so, because a guest's node can be down or removed.
+// collect garbage-collects the stored copies of snippets: the records that no guest needs, and the content that no
+// record refers to. Every node does so, because a guest's node can be down or removed.
 func (s *Service) collect(ctx context.Context, index *state.GuestIndex[snippetUser]) error {
 	return s.transact(ctx, func(snap storecache.Snapshot) (t store.Txn, err error) {
 		set, err := s.Storages.In(snap)

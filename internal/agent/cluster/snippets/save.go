@@ -38,7 +38,7 @@ func newIndex() *state.GuestIndex[snippetUser] {
 	}}
 }
 
-// Run keeps the copies of this node's files current, and deletes unused copies, until ctx is done.
+// Run keeps the store's copies of this node's snippet files current, and deletes unused copies, until ctx is done.
 func (s *Service) Run(ctx context.Context) {
 	changed, stop := s.Cache.Subscribe(Prefix, state.NodesPrefix, state.StorageCfgKey, model.OrphanPrefix)
 	defer stop()

@@ -14,8 +14,8 @@ import (
 const catchUpTimeout = 5 * time.Second
 
 // AfterCatchUp is a store whose first Get succeeds only when the store cache is up to date. An agent can start with an
-// outdated local copy of the configuration. It must not acquire its lease until the cache is current, because with a
-// lease the HA worker would stop guests based on that copy.
+// outdated local copy of the configuration. It must not acquire its lease, the permission to run HA-managed guests,
+// until the cache is current, because the HA worker would then stop guests based on that copy.
 type AfterCatchUp struct {
 	store.Store
 	Cache *storecache.Cache

@@ -90,7 +90,7 @@ func (b *RuleCache) compile(
 	if len(groups.Value) > 0 {
 		all, _ = pveconf.GroupsToRules(groups.Value, all, res)
 	}
-	b.set = nil // without an enabled rule, guests start without the manager's approval
+	b.set = nil // without an enabled rule, guests start without the HA manager's approval
 	for _, r := range all {
 		if !r.Disabled {
 			b.set = rules.Compile(all, members)

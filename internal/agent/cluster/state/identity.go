@@ -20,8 +20,8 @@ import (
 
 const userIdentitiesKey = model.ConfigPrefix + access.IdentitiesFile
 
-// Former is the record of a destroyed guest that may still have backups. Its identity is the UID that distinguishes it
-// from other guests that have had the same VMID.
+// Former is the record of a destroyed guest that may still have backups. A guest's identity is the UID that
+// distinguishes it from other guests that have had the same VMID.
 type Former struct {
 	model.Identity
 	Kind   model.GuestKind     `json:"kind"`

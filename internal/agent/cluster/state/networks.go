@@ -61,7 +61,7 @@ func NetworkFaults(s storecache.Snapshot, node string, bridges []string) map[str
 	return faults
 }
 
-// bridgesOn returns the bridges of a node, if its current agent has published them.
+// bridgesOn returns the bridges of a node, if it has published them in its current boot and version.
 func bridgesOn(s storecache.Snapshot, node string) (bridges []string, known bool) {
 	published, err := storecache.Get[ha.NodeBridges](s, model.HABridgesPrefix+node)
 	live, _ := storecache.Get[model.Live](s, model.LivePrefix+node) // an unreadable record matches no boot

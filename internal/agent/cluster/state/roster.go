@@ -24,7 +24,7 @@ func (r Roster) Nodes() []model.Node {
 	return out
 }
 
-// Hosts lists the members that can run guests, which are all except the witnesses.
+// Hosts lists the members that can run guests, which are all except the witnesses (nodes that only vote).
 func (r Roster) Hosts() []model.Node {
 	return slices.DeleteFunc(r.Nodes(), func(n model.Node) bool { return n.Witness })
 }

@@ -28,7 +28,8 @@ func IntentsIn(s storecache.Snapshot) (map[model.VMID]ha.Intent, error) {
 	})
 }
 
-// ProtectedIn returns, for each guest, the record of the node whose guard enforces the lease for it.
+// ProtectedIn returns the protection record of each HA-managed guest. It names the node whose guard (self-fencing
+// daemon) freezes the guest when that node's lease expires.
 func ProtectedIn(s storecache.Snapshot) (map[model.VMID]ha.Protected, error) {
 	return byVMID(s, model.ProtectedPrefix, func(r storecache.Record[model.Protected]) ha.Protected {
 		return ha.Protected{Protected: r.Value, Revision: r.Revision}

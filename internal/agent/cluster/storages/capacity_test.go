@@ -16,7 +16,7 @@ func TestSlowCephCapacityIsCachedAndStillReported(t *testing.T) {
 		var c capacities
 		var calls atomic.Int64
 		var down atomic.Bool
-		// poll asks like a web UI, and counts the requests that got no capacity.
+		// poll requests the capacity like a web UI, and counts the requests that got none.
 		poll := func(times int) (failed int) {
 			for range times {
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)

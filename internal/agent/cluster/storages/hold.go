@@ -25,7 +25,7 @@ type hold struct {
 	What    string `json:"what"`
 }
 
-// holds are this node's holds. The zero value is ready to use.
+// holds lists this node's holds. The zero value is ready to use.
 type holds struct {
 	writing sync.Mutex // held while the key is written; each write is bounded by Timeout
 

@@ -60,8 +60,8 @@ func (s *Service) checkChange(ctx context.Context, old pveconf.Storage, next *pv
 		if loses(g.Node) {
 			return "the guest is on " + g.Node + ": keep that node in the list, or migrate the guest first"
 		}
-		// A disabled storage is no longer probed, and gets no marker files that tell a fenced node to kill its guests.
-		// A newly shared one needs stricter self-fencing than a running guest was started with.
+		// A disabled storage is no longer probed, and gets no fence markers, the files that tell a fenced node to kill
+		// its guests. A newly shared one needs stricter self-fencing than a running guest was started with.
 		managed := slices.ContainsFunc(resources.Value, func(r pveconf.HAResource) bool {
 			return r.VMID == g.ID && r.State != pveconf.HAIgnored
 		})
@@ -91,19 +91,20 @@ func needs(conf *pveconf.Guest, name string) bool {
 }
 
 // checkUnused refuses a storage on which a guest has a volume or a snippet, or on which a volume is being created. If
-// objection is not nil, a guest counts only if objection returns a remedy for it.
-func (s *Service) checkUnused(ctx context.Context, name string, objection func(state.Guest) (remedy string)) error {
+// remedyFor is not nil, a guest counts only if remedyFor returns a remedy for it.
+func (s *Service) checkUnused(ctx context.Context, name string, remedyFor func(state.Guest) (remedy string)) error {
 	if err := state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey); err != nil {
 		return err
 	}
-	// checked first, because an operation updates its guest before it releases its hold
+	// Check for volumes that are being created first, because such an operation updates its guest's configuration
+	// before it releases its hold on the storage.
 	if err := s.checkNotHeld(name); err != nil {
 		return err
 	}
 	for _, g := range s.Files.List() {
 		remedy := ""
-		if objection != nil && g.Err == nil {
-			if remedy = objection(g); remedy == "" {
+		if remedyFor != nil && g.Err == nil {
+			if remedy = remedyFor(g); remedy == "" {
 				continue
 			}
 		}

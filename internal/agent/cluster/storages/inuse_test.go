@@ -25,7 +25,7 @@ func addNode(n *agenttest.Node, name string) {
 		string(state.MustJSON(model.Node{Name: name, ID: 2, Mgmt: "127.0.0.1", Cluster: "127.0.0.1"})))
 }
 
-// revokingChanges each try to take the storage nas from its users.
+// revokingChanges returns changes that each try to make the storage nas unavailable to its guests.
 func revokingChanges(t *testing.T, n *agenttest.Node) map[string]func() error {
 	set := func(key, value string) func() error {
 		return func() error {

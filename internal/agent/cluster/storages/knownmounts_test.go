@@ -38,7 +38,7 @@ func mountOn(t *testing.T, share, point string) (unmount func()) {
 	return func() { testutil.Must(t, unix.Unmount(point, unix.MNT_DETACH)) }
 }
 
-// nodeWith returns a node whose storage nas is as an earlier release has left it: without any record.
+// nodeWith returns a node whose storage nas is as an earlier release has left it: without a record of its mount point.
 func nodeWith(t *testing.T, path, options string) *agenttest.Node {
 	n := agenttest.NewNode(t)
 	n.Put(state.StorageCfgKey, "dir: nas\n\tpath "+path+"\n\tcontent images,iso,backup\n"+options)
@@ -73,7 +73,7 @@ func TestAnExistingStorageIsRefusedWhileItIsNotMounted(t *testing.T) {
 			share, point := t.TempDir(), t.TempDir()
 			path := filepath.Join(point, c.subdirectory)
 			testutil.Must(t, os.MkdirAll(filepath.Join(share, c.subdirectory), 0o755))
-			testutil.Must(t, os.MkdirAll(path+"/.sauh/health", 0o755)) // from a probe of an earlier release
+			testutil.Must(t, os.MkdirAll(path+"/.sauh/health", 0o755)) // left by a health probe of an earlier release
 			n := nodeWith(t, path, c.options)
 			n.Member.Storages.RecordMounts(t.Context()) // the upgrade finds it unmounted
 
@@ -184,7 +184,8 @@ func TestASharedDirectoryOnTheRootDiskIsRefusedUnlessAnotherNodeSeesIt(t *testin
 	n.Put(mountKey, fmt.Sprintf(`{"path":%q,"roots":["n1","n2"]}`, path))
 	n.Put(model.NodePrefix+"n2", `{"name":"n2"}`)
 	wantUse(t, n, path+" is not the directory that n2 has; mount the share")
-	testutil.Must(t, os.Mkdir(path+"/.sauh/root-n2", 0o755)) // as in a lab, whose nodes share the host's directory
+	// as in a simulated cluster, whose nodes share the host's directory
+	testutil.Must(t, os.Mkdir(path+"/.sauh/root-n2", 0o755))
 	wantUse(t, n, "")
 	n.Put(mountKey, fmt.Sprintf(`{"path":%q,"roots":["n1","removed"]}`, path))
 	wantUse(t, n, "")

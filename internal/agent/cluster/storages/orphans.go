@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// orphanUsing is UserOf for orphaned guests. It covers local volumes on every node, because any node may hold the disks
-// or the replicas that a restore needs.
+// orphanUsing is UserOf for orphaned guests, whose node was removed from the cluster. It covers local volumes on every
+// node, because any node may hold the disks or the replicas that a restore needs.
 func (s *Service) orphanUsing(volid string) string {
 	for _, o := range state.OrphansIn(s.Cache.Snapshot()) {
 		if bytes.Contains(o.Raw, []byte(storage.BaseName(volid))) &&

@@ -111,7 +111,7 @@ type storageLocal struct {
 	mounts  string // see Deps.Mounts
 	seenDir string // see Deps.Seen
 	timeout time.Duration
-	witness func() bool       // whether this node is a witness; nil means no
+	witness func() bool       // whether this node is a witness, which only votes; nil means no
 	cache   *storecache.Cache // may be nil
 	nfs     struct {
 		once  sync.Once
@@ -158,7 +158,8 @@ func (s *Service) Cached() (Set, error) {
 	return Set{Node: s.Node, All: r.Value, local: &s.local}, err
 }
 
-// Read reads storage.cfg linearizably, for callers that decide how the guard must enforce the lease for a guest.
+// Read reads storage.cfg linearizably, for callers that decide how the guard (the node's self-fencing daemon) must stop
+// a guest's writes when the node's lease expires.
 func (s *Service) Read(ctx context.Context) (Set, error) {
 	all, err := state.ReadEffective(ctx, s.Store, state.StorageCfgKey, pveconf.ParseStorages)
 	if err != nil {
@@ -595,8 +596,8 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 	return state.AwaitCached(ctx, s.Store, s.Cache, state.StorageCfgKey)
 }
 
-// checkNoPendingFailover refuses a storage that holds the original disks of a failed-over guest, until the failed node
-// has returned and set them aside.
+// checkNoPendingFailover refuses a storage that holds the original disks of a guest that has failed over to its
+// replicas, until the failed node has returned and set those disks aside.
 func (s *Service) checkNoPendingFailover(name string) error {
 	all, err := storecache.List[model.Failover](s.Cache.Snapshot(), model.FailoverPrefix)
 	for key, rec := range all {

@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// cluster is the view of its first node, n1.
+// cluster is a cluster as its first node, n1, sees it.
 type cluster struct {
 	trust.Renewer
 	t   *testing.T
@@ -34,7 +34,7 @@ func newCluster(t *testing.T) *cluster {
 	st, log := mem.New().Open("n1"), slog.New(slog.DiscardHandler)
 	c.Renewer = trust.Renewer{
 		Node: "n1", Log: log, Store: st, Cache: storecache.New(st, log, nil), Now: func() time.Time { return c.now },
-		Certs: c.keep(c.issue("n1")),
+		Certs: c.newKeeper(c.issue("n1")),
 	}
 	var wg sync.WaitGroup
 	wg.Go(func() { c.Cache.Run(t.Context()) })
@@ -49,7 +49,7 @@ func (c *cluster) issue(name string) certs.Pair {
 	return testutil.Value(c.ca.Issue(name, []string{"10.0.0.1"}, c.now))(c.t)
 }
 
-func (c *cluster) keep(p certs.Pair) *certs.Keeper {
+func (c *cluster) newKeeper(p certs.Pair) *certs.Keeper {
 	dir := c.t.TempDir()
 	f := certs.Files{CA: filepath.Join(dir, "ca"), Cert: filepath.Join(dir, "cert"), Key: filepath.Join(dir, "key")}
 	testutil.Must(c.t, p.Save(f.Cert, f.Key))
@@ -76,7 +76,7 @@ func (c *cluster) admit(by *certs.Keeper, name string) *certs.Keeper {
 	testutil.Must(c.t, err)
 	rec := testutil.Value(storecache.Get[model.Cluster](c.Cache.Snapshot(), model.ClusterKey))(c.t)
 	cert := testutil.Value(by.Admit(c.ca, csr, name, nil, trust.MembershipOf(rec.Value, rec.Revision), c.now))(c.t)
-	return c.keep(certs.Pair{Cert: cert, Key: key})
+	return c.newKeeper(certs.Pair{Cert: cert, Key: key})
 }
 
 func (c *cluster) verifier() trust.Verifier {
@@ -105,11 +105,11 @@ func TestOnlyMembersAndTheNodesThatTheyAdmitAreAccepted(t *testing.T) {
 	c.set(model.NodePrefix+"n2", nil)
 	c.want(false, "a removed node", n2.Cert())
 	c.want(false, "a node that the removed one admits", c.admit(n2, "n5").Cert())
-	testutil.Must(t, c.verifier().StorePeer(n2.Cert(), true)) // while it leaves the store
+	testutil.Must(t, c.verifier().StorePeer(n2.Cert(), true)) // while n2 is leaving etcd
 
 	c.record(c.admit(c.Certs, "n2"))
 	c.want(false, "a removed node whose name was reused", n2.Cert())
-	refused(t, c.verifier().StorePeer(n2.Cert(), true), "does not belong to a member")
+	wantRefusal(t, c.verifier().StorePeer(n2.Cert(), true), "does not belong to a member")
 }
 
 func TestANodeWithoutARecordedKeyIsKnownOnlyByItsCertificate(t *testing.T) {
@@ -138,7 +138,8 @@ func TestTheCAAndTheNodeCertificateAreRenewedInTime(t *testing.T) {
 				years, ca.NotAfter, cert.NotAfter)
 		}
 		c.want(true, "the current certificate", cert)
-		// A peer that has only the first CA certificate: of the first release while that is valid, or of this one.
+		// A peer has only the first CA certificate. If it runs the first release, this works while that certificate is
+		// valid; with this release, it always does.
 		roots := certs.Roots(c.ca.Cert)
 		if years < certs.CAYears {
 			roots = x509.NewCertPool()
@@ -169,7 +170,7 @@ func TestACertificateForOtherAddressesIsAccepted(t *testing.T) {
 	c.want(true, "the new certificate", cert)
 }
 
-func refused(t *testing.T, err error, part string) {
+func wantRefusal(t *testing.T, err error, part string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), part) {
 		t.Errorf("got %v, want an error with %q", err, part)

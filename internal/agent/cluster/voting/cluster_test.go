@@ -49,8 +49,8 @@ type node struct {
 	wg                sync.WaitGroup
 	stop, stopControl func()
 
-	partitioned atomic.Bool  // its requests fail
-	lose        atomic.Int32 // the number of responses to drop
+	partitioned     atomic.Bool  // its requests fail
+	responsesToDrop atomic.Int32 // the number of responses to drop
 }
 
 // newCluster returns nodes of which the first is the only voter. It is running, and the others are not.
@@ -101,8 +101,8 @@ func (f faultyNetwork) Post(ctx context.Context, node string, body io.Reader) (*
 		return nil, errors.New("no route to host")
 	}
 	resp, err := f.Directory.Post(ctx, node, bytes.NewReader(text))
-	if err == nil && bytes.Contains(text, []byte(`"op":"attempt"`)) && f.n.lose.Load() > 0 {
-		f.n.lose.Add(-1)
+	if err == nil && bytes.Contains(text, []byte(`"op":"attempt"`)) && f.n.responsesToDrop.Load() > 0 {
+		f.n.responsesToDrop.Add(-1)
 		<-ctx.Done()
 		return nil, errors.Join(ctx.Err(), resp.Body.Close())
 	}

@@ -18,7 +18,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// failingClient is the store of the sixth node, whose member never starts. A voter that it removes returns at once.
+// failingClient is the store of the sixth node, whose etcd member never starts. A voter that it removes rejoins at
+// once.
 type failingClient struct {
 	Store
 	members []etcd.Member

@@ -22,12 +22,12 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// clients are two clients of one voter.
+// clients are two nodes without a vote, which reach the store through one voter.
 type clients []*node
 
 func (c clients) Stores() []store.Store { return []store.Store{c[1].Store, c[2].Store} }
 
-func (c clients) LoseNextAnswers(n int) { c[1].lose.Store(int32(n)) }
+func (c clients) LoseNextAnswers(n int) { c[1].responsesToDrop.Store(int32(n)) }
 
 func (c clients) SetQuorum(t *testing.T, ok bool) {
 	c[1].partitioned.Store(!ok)
@@ -61,9 +61,9 @@ func TestClientsPassStoreConformanceSuite(t *testing.T) {
 	})
 }
 
-// count increments a key through n and watches it there, until the returned function is called. That function checks
-// that the watch saw every value once.
-func count(t *testing.T, n *node) (verify func()) {
+// startCounter increments a key through n and watches it there, until the returned function is called. That function
+// checks that the watch saw every value once.
+func startCounter(t *testing.T, n *node) (verify func()) {
 	const key = "counter"
 	ctx, cancel := context.WithCancel(t.Context())
 	var from int64
@@ -123,7 +123,7 @@ func TestNodesGainLoseAndRegainTheirVotes(t *testing.T) {
 	n1.control(offline)
 
 	n2.start()
-	verify := count(t, n2)
+	verify := startCounter(t, n2)
 	n2.control(offline)
 	n1.awaitVoters("n1n2")
 	n3.start()

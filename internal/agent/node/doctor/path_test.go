@@ -55,8 +55,8 @@ func TestPathMTUDoesNotExceedInterfaceMTU(t *testing.T) {
 	}
 }
 
-// answering is a name server that responds to every query with the given response code (RFC 1035).
-func answering(t *testing.T, code byte) *net.Resolver {
+// fakeResolver returns a resolver whose name server responds to every query with the given response code (RFC 1035).
+func fakeResolver(t *testing.T, code byte) *net.Resolver {
 	t.Helper()
 	server, err := (&net.ListenConfig{}).ListenPacket(t.Context(), "udp", "127.0.0.1:0")
 	must(t, err)
@@ -82,7 +82,7 @@ func TestNXDOMAINCountsAsResponse(t *testing.T) {
 		// An address resolves to itself without a name server.
 		m := Machine{
 			Peer: Peer{"127.0.0.1", "127.0.0.1", "10.0.1.1"}, Peers: []Peer{{"n2.invalid.", "10.0.0.2", "10.0.1.2"}},
-			Resolver: answering(t, code),
+			Resolver: fakeResolver(t, code),
 		}
 		var n core.Node
 		for _, probe := range []func(context.Context) (func(*core.Node), error){m.nameServers, m.names} {

@@ -37,7 +37,7 @@ type Journal struct {
 	owners   map[model.VMID]string   // the node of each guest
 	types    map[model.VMID]string   // "lxc" for each container
 	stopped  map[string][]model.VMID // the stopped guests of each node
-	liveness map[string]model.Live   // the liveness record of each node, without Seq
+	liveness map[string]model.Live   // the record by which each node renews its lease, without Seq
 }
 
 // state is immutable once it is published.

@@ -13,16 +13,16 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// put returns an event for a key that was created at revision made and changed at revision at.
+// put returns an event for a key with the given creation and modification revisions.
 func put(key, value string, created, at int64) store.Event {
 	return store.Event{Key: key, Value: []byte(value), CreateRevision: created, ModRevision: at}
 }
 
-func gone(key string, at int64) store.Event {
+func deleted(key string, at int64) store.Event {
 	return store.Event{Key: key, ModRevision: at, Deleted: true}
 }
 
-func words(events []api.Event) string {
+func formatEvents(events []api.Event) string {
 	var out []string
 	for _, e := range events {
 		out = append(out, strings.TrimSpace(fmt.Sprint(e.Revision, " ", e.Kind, " ", e.ID, " ", e.Change, " ", e.Node)))
@@ -38,7 +38,7 @@ func TestEachChangeYieldsOneEvent(t *testing.T) {
 		put("ha/idle/n1", `{"guests":[100]}`, 5, 5),
 	})
 	if events, now, lost := j.Since(9); len(events) > 0 || now != 9 || lost {
-		t.Fatalf("initial events %s, up to %d, lost %v", words(events), now, lost)
+		t.Fatalf("initial events %s, up to %d, lost %v", formatEvents(events), now, lost)
 	}
 	next := j.Next()
 	j.Observe(time.Now(), []store.Event{
@@ -50,16 +50,16 @@ func TestEachChangeYieldsOneEvent(t *testing.T) {
 	default:
 	}
 	for _, batch := range [][]store.Event{
-		{gone("ha/idle/n1", 11)},
-		{gone(on1, 12), put(on2, "", 12, 12)},
-		{put(on1, "", 13, 13), gone(on2, 13)},
+		{deleted("ha/idle/n1", 11)},
+		{deleted(on1, 12), put(on2, "", 12, 12)},
+		{put(on1, "", 13, 13), deleted(on2, 13)},
 		{put("config/nodes/n1/qemu-server/101.conf", "", 14, 14), put("config/storage.cfg", "", 2, 15)},
 		{put("live/n1", `{"boot_id":"a","seq":3,"fenced":true}`, 4, 16)},
 		{
 			put("ha/service/vm:100", `{}`, 17, 17), put("ha/service/vm:900", `{}`, 17, 17),
 			put("ha/manager", "{}", 1, 17),
 		},
-		{gone(on1, 18), gone("ha/service/vm:100", 18), put("replication/100-0", "{}", 1, 18)},
+		{deleted(on1, 18), deleted("ha/service/vm:100", 18), put("replication/100-0", "{}", 1, 18)},
 		{put("task/n2", `[{"upid":"UPID:a"},{"upid":"UPID:b","ended":true,"exitstatus":"OK"}]`, 1, 18)},
 		{put("node/n2", "{}", 20, 20), put("ha/request/n3", "{}", 19, 19)}, // in key order, as after a reload
 	} {
@@ -86,11 +86,11 @@ func TestEachChangeYieldsOneEvent(t *testing.T) {
 18 task UPID:b ended n2
 19 node n3 state
 20 node n2 created`)
-	if diff := cmp.Diff(want, words(events)); diff != "" || now != 20 || lost {
+	if diff := cmp.Diff(want, formatEvents(events)); diff != "" || now != 20 || lost {
 		t.Errorf("up to %d, lost %v:\n%s", now, lost, diff)
 	}
 	if events, _, lost := j.Since(17); len(events) != 6 || lost {
-		t.Errorf("events after revision 17: %s", words(events))
+		t.Errorf("events after revision 17: %s", formatEvents(events))
 	}
 	if _, _, lost := j.Since(8); !lost {
 		t.Error("events before the initial list are not reported as lost")
@@ -123,7 +123,7 @@ func TestAContainersEventsHaveItsType(t *testing.T) {
 	const ct, vm = "config/nodes/n1/lxc/100.conf", "config/nodes/n1/qemu-server/100.conf"
 	j := New(nil)
 	j.Observe(time.Now(), []store.Event{put(ct, "", 1, 1)})
-	for _, e := range []store.Event{put("ha/service/ct:100", "{}", 2, 2), gone(ct, 3), put(vm, "", 4, 4)} {
+	for _, e := range []store.Event{put("ha/service/ct:100", "{}", 2, 2), deleted(ct, 3), put(vm, "", 4, 4)} {
 		j.Observe(time.Now(), []store.Event{e})
 	}
 	events, _, _ := j.Since(1)

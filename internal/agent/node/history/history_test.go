@@ -28,8 +28,8 @@ func newFixture(t *testing.T) fixture {
 
 func (d fixture) open() *DB { return Open(d.dir, slog.New(slog.NewTextHandler(d.log, nil))) }
 
-// minute records v for the minute after at, and calls Save as the agent does.
-func minute(b *DB, at time.Time, name string, v float64) {
+// addMinute records v for the minute after at, and calls Save as the agent does.
+func addMinute(b *DB, at time.Time, name string, v float64) {
 	for s := 0; s < 60; s += 10 {
 		now := at.Add(time.Duration(s) * time.Second)
 		b.Add(now, name, map[string]float64{"v": v})
@@ -37,8 +37,8 @@ func minute(b *DB, at time.Time, name string, v float64) {
 	}
 }
 
-// last returns the values of the n minutes before now.
-func last(b *DB, now time.Time, name string, n int) (out []any) {
+// lastMinutes returns the values of the n minutes before now.
+func lastMinutes(b *DB, now time.Time, name string, n int) (out []any) {
 	rows := b.Rows(now, name, rrd.Frames()["hour"], false)
 	for _, r := range rows[len(rows)-n:] {
 		if v, ok := r.Values["v"]; ok {
@@ -50,7 +50,7 @@ func last(b *DB, now time.Time, name string, n int) (out []any) {
 	return out
 }
 
-func (d fixture) has(want ...string) {
+func (d fixture) wantFiles(want ...string) {
 	d.t.Helper()
 	var got []string
 	must(d.t, filepath.WalkDir(d.dir, func(path string, e os.DirEntry, err error) error {
@@ -74,11 +74,11 @@ func must(t *testing.T, err error) {
 func TestHistorySurvivesAgentRestart(t *testing.T) {
 	d := newFixture(t)
 	b := d.open()
-	minute(b, noon, "qemu/100", 1)
+	addMinute(b, noon, "qemu/100", 1)
 	b.Close(noon.Add(time.Minute))
 	b = d.open()
-	minute(b, noon.Add(2*time.Minute), "qemu/100", 3)
-	if diff := cmp.Diff([]any{1.0, nil, 3.0}, last(b, noon.Add(3*time.Minute), "qemu/100", 3)); diff != "" {
+	addMinute(b, noon.Add(2*time.Minute), "qemu/100", 3)
+	if diff := cmp.Diff([]any{1.0, nil, 3.0}, lastMinutes(b, noon.Add(3*time.Minute), "qemu/100", 3)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
@@ -90,8 +90,8 @@ func TestFilesAreSavedOneAtATimeEveryHalfHour(t *testing.T) {
 	before := map[string]os.FileInfo{}
 	for m := range 95 {
 		now := noon.Add(time.Duration(m) * time.Minute)
-		minute(b, now, "node", 1)
-		minute(b, now, "qemu/100", 1)
+		addMinute(b, now, "node", 1)
+		addMinute(b, now, "qemu/100", 1)
 		for _, name := range []string{"node", "qemu/100"} {
 			info, err := os.Stat(filepath.Join(d.dir, name))
 			if err == nil && (before[name] == nil || !os.SameFile(info, before[name])) {
@@ -108,8 +108,8 @@ func TestFilesAreSavedOneAtATimeEveryHalfHour(t *testing.T) {
 func TestDamagedFileAffectsOnlyItsOwnHistory(t *testing.T) {
 	d := newFixture(t)
 	b := d.open()
-	minute(b, noon, "qemu/100", 1)
-	minute(b, noon, "qemu/101", 1)
+	addMinute(b, noon, "qemu/100", 1)
+	addMinute(b, noon, "qemu/101", 1)
 	b.Close(noon.Add(time.Minute))
 	file := filepath.Join(d.dir, "qemu/100")
 	data, err := os.ReadFile(file)
@@ -119,10 +119,10 @@ func TestDamagedFileAffectsOnlyItsOwnHistory(t *testing.T) {
 	} {
 		must(t, os.WriteFile(file, damaged, 0o600))
 		b = d.open()
-		minute(b, noon.Add(time.Minute), "qemu/100", 2)
+		addMinute(b, noon.Add(time.Minute), "qemu/100", 2)
 		now := noon.Add(2 * time.Minute)
 		if diff := cmp.Diff([][]any{{nil, 2.0}, {1.0, nil}}, [][]any{
-			last(b, now, "qemu/100", 2), last(b, now, "qemu/101", 2),
+			lastMinutes(b, now, "qemu/100", 2), lastMinutes(b, now, "qemu/101", 2),
 		}); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
@@ -137,18 +137,18 @@ func TestExportAndImport(t *testing.T) {
 	from, to := newFixture(t), newFixture(t)
 	a, b := from.open(), to.open()
 	at := func(m int) time.Time { return noon.Add(time.Duration(m) * time.Minute) }
-	minute(b, at(0), "qemu/100", 6)
-	minute(a, at(1), "qemu/100", 7)
-	minute(b, at(1), "qemu/100", 9)
+	addMinute(b, at(0), "qemu/100", 6)
+	addMinute(a, at(1), "qemu/100", 7)
+	addMinute(b, at(1), "qemu/100", 9)
 	data, err := a.Export(at(2), "qemu/100")
 	must(t, err)
 	if err := b.Import(at(2), "qemu/100", data[:len(data)/2]); err == nil {
 		t.Error("a truncated history is accepted")
 	}
 	must(t, b.Import(at(2), "qemu/100", data))
-	minute(b, at(2), "qemu/100", 8)
+	addMinute(b, at(2), "qemu/100", 8)
 	b.Close(at(3))
-	if diff := cmp.Diff([]any{6.0, 7.0, 8.0}, last(to.open(), at(3), "qemu/100", 3)); diff != "" {
+	if diff := cmp.Diff([]any{6.0, 7.0, 8.0}, lastMinutes(to.open(), at(3), "qemu/100", 3)); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -156,12 +156,12 @@ func TestExportAndImport(t *testing.T) {
 func TestForgottenHistoryStartsEmpty(t *testing.T) {
 	d := newFixture(t)
 	b := d.open()
-	minute(b, noon, "qemu/100", 1)
+	addMinute(b, noon, "qemu/100", 1)
 	b.Close(noon.Add(time.Minute))
 	b.Forget("qemu/100")
 	b.Forget("qemu/101") // never existed
-	d.has()
-	if got := last(b, noon.Add(time.Minute), "qemu/100", 1); got[0] != nil {
+	d.wantFiles()
+	if got := lastMinutes(b, noon.Add(time.Minute), "qemu/100", 1); got[0] != nil {
 		t.Errorf("the history still has %v", got)
 	}
 	if d.log.Len() > 0 {
@@ -173,26 +173,26 @@ func TestUnwantedFilesArePrunedAfterADay(t *testing.T) {
 	d := newFixture(t)
 	b := d.open()
 	for _, name := range []string{"node", "qemu/100", "qemu/101"} {
-		minute(b, noon, name, 1)
+		addMinute(b, noon, name, 1)
 	}
 	b.Close(noon.Add(time.Minute))
 	wanted := func(name string) bool { return name != "qemu/100" }
 	b.Prune(time.Now().Add(23*time.Hour), wanted) // files have the real time
-	d.has("node", "qemu/100", "qemu/101")
+	d.wantFiles("node", "qemu/100", "qemu/101")
 	b.Prune(time.Now().Add(25*time.Hour), wanted)
-	d.has("node", "qemu/101")
+	d.wantFiles("node", "qemu/101")
 }
 
 func TestFullDiskLosesNoMeasurement(t *testing.T) {
 	d := newFixture(t)
 	b := d.open()
 	must(t, os.WriteFile(d.dir, nil, 0o600)) // the directory cannot be created
-	minute(b, noon, "node", 1)
+	addMinute(b, noon, "node", 1)
 	b.Close(noon.Add(time.Minute))
-	if got := last(b, noon.Add(time.Minute), "node", 1); got[0] != 1.0 || d.log.Len() == 0 {
+	if got := lastMinutes(b, noon.Add(time.Minute), "node", 1); got[0] != 1.0 || d.log.Len() == 0 {
 		t.Errorf("got %v and the log %q", got, d.log)
 	}
 	must(t, os.Remove(d.dir))
 	b.Close(noon.Add(2 * time.Minute))
-	d.has("node")
+	d.wantFiles("node")
 }

@@ -51,8 +51,9 @@ type Config struct {
 	Guard  Guard
 	// Clock is CLOCK_BOOTTIME, the guard's clock.
 	Clock func() time.Duration
-	// FirstEpoch returns the minimum epoch for a new record. It must exceed the epochs of any earlier member with this
-	// name, whose fence markers may still be on storages.
+	// FirstEpoch returns the minimum epoch for a new record. The epoch is a counter that rises each time the node is
+	// fenced. It must exceed the epochs of any earlier member with this name, whose fence markers (like SBD's poison
+	// pills) may still be on shared storages.
 	FirstEpoch func() uint64
 	// Changed is called when the lease begins or ends, or when the guard's groups change. It must not block.
 	Changed func()

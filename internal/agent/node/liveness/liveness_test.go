@@ -24,16 +24,17 @@ import (
 
 const liveKey = model.LivePrefix + "n1"
 
-// node is n1's Liveness, with an in-memory store and a guard that records its calls.
+// node is n1's Liveness, with an in-memory store and a fake guard (the node's self-fencing daemon) that records its
+// calls.
 type node struct {
-	t       *testing.T
-	l       *Liveness
-	g       *fakeGuard
-	st      *hookedStore
-	cluster *mem.Cluster
-	other   *mem.Store // another node's view of the same store
-	woken   chan struct{}
-	first   uint64
+	t          *testing.T
+	l          *Liveness
+	g          *fakeGuard
+	st         *hookedStore
+	cluster    *mem.Cluster
+	other      *mem.Store // another node's view of the same store
+	woken      chan struct{}
+	firstEpoch uint64
 }
 
 // hookedStore calls a test's hook before each transaction.
@@ -110,7 +111,7 @@ func (g *fakeGuard) setHandler(f func(guardCall) error) {
 	g.handler = f
 }
 
-func (g *fakeGuard) has(groups ...lease.GroupStatus) {
+func (g *fakeGuard) setGroups(groups ...lease.GroupStatus) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.status.Groups = groups
@@ -128,7 +129,7 @@ func (g *fakeGuard) calls(op string) []guardCall {
 	return out
 }
 
-// shortLease has renewals that a test can wait for.
+// shortLease returns lease timings with renewals that a test can wait for.
 func shortLease() lease.Params {
 	return lease.Params{
 		Lease: 4 * time.Second, Renew: 20 * time.Millisecond, Watchdog: 2 * time.Second,
@@ -147,7 +148,7 @@ func newNode(t *testing.T) *node {
 	n.l = New(Config{
 		Node: "n1", BootID: "boot", Params: shortLease(), Store: n.st, Guard: n.g,
 		Clock:      func() time.Duration { return time.Since(boot) },
-		FirstEpoch: func() uint64 { return n.first }, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
+		FirstEpoch: func() uint64 { return n.firstEpoch }, Log: slog.New(slog.NewTextHandler(t.Output(), nil)),
 		Changed: func() {
 			select {
 			case n.woken <- struct{}{}:
@@ -177,8 +178,8 @@ func (n *node) delete(key string) {
 	must(n.t, err)
 }
 
-// seen delivers a record of n2 to the node. "" is a deletion.
-func (n *node) seen(rev int64, value string) {
+// observe delivers a liveness record of n2 to the node. "" is a deletion.
+func (n *node) observe(rev int64, value string) {
 	n.l.Observe([]store.Event{
 		{Key: model.LivePrefix + "n2", Value: []byte(value), ModRevision: rev, Deleted: value == ""},
 	})
@@ -459,7 +460,7 @@ func TestOtherNodesRenewalsAreRecorded(t *testing.T) {
 	if n.l.Online("n2") {
 		t.Error("a node that was never seen is online")
 	}
-	n.seen(1, `{"boot_id":"b","epoch":3,"seq":1}`)
+	n.observe(1, `{"boot_id":"b","epoch":3,"seq":1}`)
 	now += shortLease().Renew
 	if !n.l.Online("n2") {
 		t.Error("a node whose renewal has just arrived is not online")
@@ -472,22 +473,23 @@ func TestOtherNodesRenewalsAreRecorded(t *testing.T) {
 	if n.l.Online("n2") {
 		t.Error("a node that stopped renewing is online")
 	}
-	n.seen(2, `{"boot_id":"b","epoch":4,"seq":1,"fenced":true,"by":"n3"}`)
+	n.observe(2, `{"boot_id":"b","epoch":4,"seq":1,"fenced":true,"by":"n3"}`)
 	if v, _ := n.l.Verdict("n2"); !v.TakeoverAllowed || n.l.Online("n2") {
 		t.Errorf("verdict for a fenced node: %+v", v)
 	}
-	n.seen(3, `{"boot_id":`)
+	n.observe(3, `{"boot_id":`)
 	if v, _ := n.l.Verdict("n2"); v.TakeoverAllowed {
 		t.Errorf("an unreadable record: %+v", v)
 	}
-	n.seen(4, `{"boot_id":"b","epoch":4,"seq":2}`)
-	n.seen(5, "")
+	n.observe(4, `{"boot_id":"b","epoch":4,"seq":2}`)
+	n.observe(5, "")
 	if n.l.Online("n2") {
 		t.Error("a node whose record was deleted is online")
 	}
 }
 
-// Groups of an earlier membership may still exist, and its fence markers may be on the storages.
+// The epoch is the counter that rises each time a node is fenced. The guard may still have guests' cgroups from an
+// earlier membership, and that membership's fence markers (like SBD's poison pills) may still be on the storages.
 func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
 	for name, known := range map[string]uint64{"the guard has no epoch": 0, "the guard has a later epoch": 1000} {
 		t.Run(name, func(t *testing.T) {
@@ -496,7 +498,7 @@ func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
 			g.mu.Lock()
 			g.status.Epoch = known
 			g.mu.Unlock()
-			n.first = 5
+			n.firstEpoch = 5
 			n.run()
 			testutil.Eventually(t, "the node registered", func() bool { return n.get(liveKey) != "" })
 			if got, want := n.live().Epoch, max(known+1, 5); got != want {
@@ -506,10 +508,11 @@ func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
 	}
 }
 
-// A status that was requested before a group was registered, and arrives afterwards, lacks that group.
+// A guard status that was requested before a group (a guest's cgroup) was registered, and arrives afterwards, lacks
+// that group.
 func TestStaleGuardStatusDoesNotOverwriteGroups(t *testing.T) {
 	n := newNode(t)
-	n.g.has(lease.GroupStatus{Name: "101", State: lease.Running}, lease.GroupStatus{Name: "102", State: lease.Killing})
+	n.g.setGroups(lease.GroupStatus{Name: "101", State: lease.Running}, lease.GroupStatus{Name: "102", State: lease.Killing})
 	must(t, n.l.Refresh(t.Context()))
 	if diff := cmp.Diff(map[string]bool{"101": true, "102": false}, n.l.Guarded()); diff != "" {
 		t.Error(diff)
@@ -539,7 +542,7 @@ func TestLastGuardStatusIsKeptWhileItIsUnresponsive(t *testing.T) {
 		t.Error("a guard that was never queried has a status")
 	}
 	n.g.status = guard.Status{Epoch: 3, Leased: true, LeftMS: 5000}
-	n.g.has(lease.GroupStatus{Name: "100", State: lease.Frozen})
+	n.g.setGroups(lease.GroupStatus{Name: "100", State: lease.Frozen})
 	must(t, n.l.Refresh(t.Context()))
 	errHung := errors.New("guard hangs")
 	n.g.setHandler(func(guardCall) error { return errHung })
@@ -606,9 +609,9 @@ func TestFencingIsNotARenewal(t *testing.T) {
 		t.Error("an unknown node has a renewal")
 	}
 	now = time.Second
-	n.seen(1, `{"boot_id":"b","epoch":3,"seq":1}`)
+	n.observe(1, `{"boot_id":"b","epoch":3,"seq":1}`)
 	now = time.Minute
-	n.seen(2, `{"boot_id":"b","epoch":4,"seq":1,"fenced":true,"by":"n3"}`)
+	n.observe(2, `{"boot_id":"b","epoch":4,"seq":1,"fenced":true,"by":"n3"}`)
 	if at, ok := n.l.Renewed("n2"); !ok || at != time.Second {
 		t.Errorf("renewed at %v, %v", at, ok)
 	}
@@ -618,14 +621,14 @@ func TestInitialRecordDoesNotCountAsSeen(t *testing.T) {
 	n := newNode(t)
 	now := time.Second
 	n.l.Clock = func() time.Duration { return now }
-	n.seen(1, `{"boot_id":"b","epoch":3,"seq":1}`)
+	n.observe(1, `{"boot_id":"b","epoch":3,"seq":1}`)
 	if at, ok := n.l.LastSeen("n2"); ok {
 		t.Errorf("a record of unknown age counts as a renewal at %v", at)
 	}
 	now = time.Minute
-	n.seen(2, `{"boot_id":"b","epoch":3,"seq":2}`)
+	n.observe(2, `{"boot_id":"b","epoch":3,"seq":2}`)
 	now = time.Hour
-	n.seen(3, `{"boot_id":"b","epoch":4,"seq":2,"fenced":true,"by":"n3"}`)
+	n.observe(3, `{"boot_id":"b","epoch":4,"seq":2,"fenced":true,"by":"n3"}`)
 	if at, ok := n.l.LastSeen("n2"); !ok || at != time.Minute {
 		t.Errorf("last seen at %v, %v", at, ok)
 	}

@@ -52,7 +52,7 @@ func TestChangesReportsTheDiffBetweenSnapshots(t *testing.T) {
 
 func TestDirsNamesEachDirectoryOnce(t *testing.T) {
 	m, _, other := startCache(t, nil)
-	m.reaches(t,
+	m.awaitRevision(t,
 		put(t, other, "n/a/1", "x", "n/a/2/3", "x", "n/a-b/1", "x", "n/a0/1", "x", "n/file", "x", "o/c/1", "x"))
 	if diff := cmp.Diff([]string{"a-b", "a", "a0"}, slices.Collect(m.Snapshot().Dirs("n/"))); diff != "" {
 		t.Error(diff)

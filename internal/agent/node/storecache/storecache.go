@@ -1,4 +1,4 @@
-// Package storecache keeps a copy of the whole store in a node's memory, updated by one watch.
+// Package storecache keeps a copy of the whole store (the cluster's etcd) in a node's memory, updated by one watch.
 //
 // The cache works without quorum and may be stale. A decision based on it must compare the revisions that it used in a
 // transaction.

@@ -21,14 +21,14 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// faulty is a store whose next watch a test can replace.
-type faulty struct {
+// faultyStore is a store whose next watch a test can replace.
+type faultyStore struct {
 	*mem.Store
 	mu    sync.Mutex
 	watch func(context.Context) chan store.Batch // replaces the next Watch; guarded by mu
 }
 
-func (s *faulty) Watch(ctx context.Context, prefix string, from int64) <-chan store.Batch {
+func (s *faultyStore) Watch(ctx context.Context, prefix string, from int64) <-chan store.Batch {
 	s.mu.Lock()
 	w := s.watch
 	s.watch = nil
@@ -48,11 +48,11 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// startCache follows a new cluster, and returns another view for writing to it.
-func startCache(t *testing.T, onBatch func([]store.Event), prepare ...func(*faulty)) (*Cache, *faulty, *mem.Store) {
+// startCache starts a cache of a new in-memory store, and returns another handle for writing to that store.
+func startCache(t *testing.T, onBatch func([]store.Event), prepare ...func(*faultyStore)) (*Cache, *faultyStore, *mem.Store) {
 	t.Helper()
 	c := mem.New()
-	st, other := &faulty{Store: c.Open("n1")}, c.Open("n2")
+	st, other := &faultyStore{Store: c.Open("n1")}, c.Open("n2")
 	for _, f := range prepare {
 		f(st)
 	}
@@ -82,7 +82,7 @@ func put(t *testing.T, st store.Store, pairs ...string) int64 {
 	return rev
 }
 
-func (m *Cache) reaches(t *testing.T, rev int64) {
+func (m *Cache) awaitRevision(t *testing.T, rev int64) {
 	t.Helper()
 	testutil.Eventually(t, fmt.Sprintf("the cache is at revision %d", rev), func() bool {
 		return m.Snapshot().Revision() >= rev
@@ -108,7 +108,7 @@ func TestCacheEqualsStoreUnderConcurrentWrites(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	m.reaches(t, put(t, other, "last", "1"))
+	m.awaitRevision(t, put(t, other, "last", "1"))
 	want, _, err := other.List(t.Context(), "", store.Linearizable)
 	must(t, err)
 	if diff := cmp.Diff(want, list(m.Snapshot(), "")); diff != "" {
@@ -141,9 +141,9 @@ func TestASnapshotIsOneRevision(t *testing.T) {
 
 func TestSnapshotIsImmutable(t *testing.T) {
 	m, _, other := startCache(t, nil)
-	m.reaches(t, put(t, other, "a", "1"))
+	m.awaitRevision(t, put(t, other, "a", "1"))
 	s := m.Snapshot()
-	m.reaches(t, put(t, other, "a", "", "b", "2"))
+	m.awaitRevision(t, put(t, other, "a", "", "b", "2"))
 	if a, ok := s.Get("a"); !ok || string(a.Value) != "1" || len(list(s, "")) != 1 {
 		t.Errorf("an old snapshot shows %v", list(s, ""))
 	}
@@ -158,7 +158,7 @@ func TestReloadAfterLostWatchReportsChanges(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		seen = events
-	}, func(st *faulty) {
+	}, func(st *faultyStore) {
 		put(t, st, "changed", "1", "deleted", "1", "kept", "1")
 		st.watch = func(context.Context) chan store.Batch { return broken }
 	})
@@ -166,7 +166,7 @@ func TestReloadAfterLostWatchReportsChanges(t *testing.T) {
 	defer stop()
 	rev := put(t, other, "changed", "2", "deleted", "", "new", "1")
 	broken <- store.Batch{Err: store.ErrCompacted}
-	m.reaches(t, rev)
+	m.awaitRevision(t, rev)
 	<-changes
 	mu.Lock()
 	defer mu.Unlock()
@@ -209,8 +209,8 @@ func TestOnBatchSeesAChangeBeforeReadersDo(t *testing.T) {
 		ready <- m
 	})
 	ready <- m
-	m.reaches(t, put(t, other, "a", "1"))
-	m.reaches(t, put(t, other, "a", "2", "b", "1"))
+	m.awaitRevision(t, put(t, other, "a", "1"))
+	m.awaitRevision(t, put(t, other, "a", "2", "b", "1"))
 	<-ready
 	if len(early) > 0 {
 		t.Errorf("readers saw %v first", early)
@@ -223,7 +223,7 @@ func TestSubscribersAreNotifiedWithoutBlocking(t *testing.T) {
 	gone, stopGone := m.Subscribe()
 	stopGone()
 	for i := range 10 {
-		m.reaches(t, put(t, other, "a", fmt.Sprint(i)))
+		m.awaitRevision(t, put(t, other, "a", fmt.Sprint(i)))
 	}
 	select {
 	case <-idle:
@@ -240,7 +240,7 @@ func TestSubscribersAreNotifiedWithoutBlocking(t *testing.T) {
 	stopIdle()
 }
 
-// Each node renews every second. Only onBatch sees that.
+// Each node renews its lease every second. Only onBatch sees that.
 func TestRenewalsDoNotWakeSubscribers(t *testing.T) {
 	m, _, other := startCache(t, nil)
 	changes, stop := m.Subscribe()
@@ -270,13 +270,13 @@ func TestRenewalsDoNotWakeSubscribers(t *testing.T) {
 		{`{"boot_id":"b","epoch":2,"seq":4}`, true},
 		{`{"boot_id":"b","epoch":2,"seq":5}`, false},
 	} {
-		m.reaches(t, put(t, other, key, c.value))
+		m.awaitRevision(t, put(t, other, key, c.value))
 		if got := notified(c.want); got != c.want {
 			t.Errorf("%s: notified %v", c.value, got)
 		}
 	}
 	rev := put(t, other, model.HALoadPrefix+"n1", `{"boot_id":"b","at":1}`)
-	m.reaches(t, rev)
+	m.awaitRevision(t, rev)
 	if notified(false) {
 		t.Error("a measurement woke a subscriber")
 	}
@@ -291,7 +291,7 @@ func TestARecordThatCannotBeReadIsAnErrorAndIsLoggedOnce(t *testing.T) {
 	m.log = slog.New(slog.NewTextHandler(&log, nil))
 	m.current.Store(&Snapshot{log: m.log, rev: m.Snapshot().rev, all: m.Snapshot().all})
 	rev := put(t, other, "r/good", `{"node":"n1","term":3}`, "r/bad", `{"node":`)
-	m.reaches(t, rev)
+	m.awaitRevision(t, rev)
 	want := map[string]Record[model.Manager]{"good": {Value: model.Manager{Node: "n1", Term: 3}, Revision: rev}}
 	for range 3 {
 		s := m.Snapshot()
@@ -309,7 +309,7 @@ func TestARecordThatCannotBeReadIsAnErrorAndIsLoggedOnce(t *testing.T) {
 	if n := strings.Count(log.String(), "r/bad revision="); n != 1 {
 		t.Errorf("the record is named %d times in the log:\n%s", n, log.String())
 	}
-	m.reaches(t, put(t, other, "r/bad", "worse"))
+	m.awaitRevision(t, put(t, other, "r/bad", "worse"))
 	_, _ = List[model.Manager](m.Snapshot(), "r/")
 	if n := strings.Count(log.String(), "key=r/bad"); n != 2 {
 		t.Errorf("got %d log lines, want one per bad revision:\n%s", n, log.String())
@@ -318,11 +318,11 @@ func TestARecordThatCannotBeReadIsAnErrorAndIsLoggedOnce(t *testing.T) {
 
 func TestValueIsDecodedOncePerRevision(t *testing.T) {
 	m, _, other := startCache(t, nil)
-	m.reaches(t, put(t, other, "a", "1", "b", "1"))
+	m.awaitRevision(t, put(t, other, "a", "1", "b", "1"))
 	parsed := 0
 	parse := func(data []byte) (string, error) { parsed++; return string(data), nil }
 	for i := range 10 {
-		m.reaches(t, put(t, other, "b", fmt.Sprint(i)))
+		m.awaitRevision(t, put(t, other, "b", fmt.Sprint(i)))
 		if r, err := Decode(m.Snapshot(), "a", parse); err != nil || r.Value != "1" {
 			t.Errorf("%+v, %v", r, err)
 		}
@@ -330,7 +330,7 @@ func TestValueIsDecodedOncePerRevision(t *testing.T) {
 	if parsed != 1 {
 		t.Errorf("a value that did not change was decoded %d times", parsed)
 	}
-	m.reaches(t, put(t, other, "a", "2"))
+	m.awaitRevision(t, put(t, other, "a", "2"))
 	if r, _ := Decode(m.Snapshot(), "a", parse); r.Value != "2" || parsed != 2 {
 		t.Errorf("after a change: %+v, decoded %d times", r, parsed)
 	}
@@ -402,7 +402,7 @@ func TestTableIsAnImmutableSortedMap(t *testing.T) {
 
 func TestAwaitBlocksUntilRevisionIsCached(t *testing.T) {
 	late := make(chan struct{})
-	m, _, other := startCache(t, nil, func(st *faulty) {
+	m, _, other := startCache(t, nil, func(st *faultyStore) {
 		st.watch = func(context.Context) chan store.Batch { // a watch that delivers nothing until the test ends it
 			c := make(chan store.Batch)
 			go func() { <-late; close(c) }()

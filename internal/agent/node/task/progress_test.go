@@ -52,7 +52,7 @@ func TestATaskReportsPhaseBytesRateAndTimeLeft(t *testing.T) {
 			return nil
 		})
 		must(t, ts.Wait(t.Context(), upid))
-		wantProgress(t, ts.ended(t, upid).Progress,
+		wantProgress(t, ts.awaitEnd(t, upid).Progress,
 			model.Progress{Phase: "copy", TransferredBytes: 100_000, TotalBytes: 100_000})
 	})
 }
@@ -84,7 +84,7 @@ func TestMigrationKeepsFinalStatsAndETAUsesDirtyRate(t *testing.T) {
 		storage.Progress(ctx, 1, 2)
 		return nil
 	})
-	wantProgress(t, ts.ended(t, upid).Progress, done)
+	wantProgress(t, ts.awaitEnd(t, upid).Progress, done)
 }
 
 func TestAnInterruptedTaskNamesTheCause(t *testing.T) {
@@ -96,9 +96,9 @@ func TestAnInterruptedTaskNamesTheCause(t *testing.T) {
 	ts := openTasks(t, dir)
 	cancelled, stopped := start(t, ts, "qmmove", "100", wait), start(t, ts, "qmmove", "101", wait)
 	must(t, ts.CancelTask(t.Context(), cancelled))
-	ts.ended(t, cancelled)
+	ts.awaitEnd(t, cancelled)
 
-	// Copies of the running task's record, as the next agent finds them.
+	// Copies of the running task's record, as a restarted agent finds them.
 	crash, powerCut := t.TempDir(), t.TempDir()
 	changeBoot := func(from, to string, boot func(string) string) {
 		var s storedTask
@@ -115,10 +115,10 @@ func TestAnInterruptedTaskNamesTheCause(t *testing.T) {
 	ts.Stop(errors.New("the agent was stopped"))
 
 	for want, got := range map[string]model.Task{
-		"copy scsi0: cancelled by the user":                 ts.ended(t, cancelled),
-		"copy scsi0: the agent was stopped":                 ts.ended(t, stopped),
-		"interrupted: the agent was restarted":              openTasks(t, crash).ended(t, stopped),
-		"interrupted: the node lost power or was restarted": openTasks(t, powerCut).ended(t, stopped),
+		"copy scsi0: cancelled by the user":                 ts.awaitEnd(t, cancelled),
+		"copy scsi0: the agent was stopped":                 ts.awaitEnd(t, stopped),
+		"interrupted: the agent was restarted":              openTasks(t, crash).awaitEnd(t, stopped),
+		"interrupted: the node lost power or was restarted": openTasks(t, powerCut).awaitEnd(t, stopped),
 	} {
 		if got.ExitStatus != want {
 			t.Errorf("the task ended with %q, want %q", got.ExitStatus, want)

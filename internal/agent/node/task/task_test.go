@@ -60,7 +60,7 @@ func lines(t *testing.T, ts *List, upid string) []string {
 	return out
 }
 
-func (ts *List) ended(t *testing.T, upid string) model.Task {
+func (ts *List) awaitEnd(t *testing.T, upid string) model.Task {
 	t.Helper()
 	tk, err := ts.find(upid)
 	must(t, err)
@@ -84,7 +84,7 @@ func TestTaskHasLogExitStatusAndUPID(t *testing.T) {
 	if !regexp.MustCompile(`^UPID:n1:[0-9A-F]{8}:[0-9A-F]{8}:[0-9A-F]{8}:qmstart:100:root@pam:$`).MatchString(ok) {
 		t.Errorf("the id is %s", ok)
 	}
-	got, want := ts.ended(t, ok), model.Task{
+	got, want := ts.awaitEnd(t, ok), model.Task{
 		UPID: ok, Node: "n1", Type: "qmstart", ID: "100", User: "root@pam", ExitStatus: "OK",
 	}
 	want.Start, want.End = got.Start, got.End
@@ -94,7 +94,7 @@ func TestTaskHasLogExitStatusAndUPID(t *testing.T) {
 	if diff := cmp.Diff([]string{"qmstart 100 on node n1", "one of 2", "TASK OK"}, lines(t, ts, ok)); diff != "" {
 		t.Error(diff)
 	}
-	if rec := ts.ended(t, bad); rec.ExitStatus != "disk failure" {
+	if rec := ts.awaitEnd(t, bad); rec.ExitStatus != "disk failure" {
 		t.Errorf("the exit status is %q", rec.ExitStatus)
 	}
 	if diff := cmp.Diff([]string{"qmstop 101 on node n1", "TASK ERROR: disk failure"}, lines(t, ts, bad)); diff != "" {
@@ -116,13 +116,13 @@ func TestTaskStatusCountsWarnings(t *testing.T) {
 		}
 	}
 	upid := start(t, ts, "qmdestroy", "100", warns(nil))
-	if rec := ts.ended(t, upid); rec.ExitStatus != "WARNINGS: 2" || model.TaskFailed(rec.ExitStatus) {
+	if rec := ts.awaitEnd(t, upid); rec.ExitStatus != "WARNINGS: 2" || model.TaskFailed(rec.ExitStatus) {
 		t.Errorf("the exit status is %q", rec.ExitStatus)
 	}
 	if log := lines(t, ts, upid); log[len(log)-1] != "TASK WARNINGS: 2" {
 		t.Errorf("the log is %q", log)
 	}
-	if rec := ts.ended(
+	if rec := ts.awaitEnd(
 		t, start(t, ts, "qmdestroy", "100", warns(errors.New("disk failure"))),
 	); rec.ExitStatus != "disk failure" || !model.TaskFailed(rec.ExitStatus) {
 		t.Errorf("with an error the exit status is %q", rec.ExitStatus)
@@ -137,7 +137,7 @@ func TestLogIsPaginated(t *testing.T) {
 		}
 		return nil
 	})
-	ts.ended(t, upid)
+	ts.awaitEnd(t, upid)
 	for _, c := range []struct{ start, limit, first, n int }{
 		{0, 2, 1, 2}, {5, 10, 6, 2}, {7, 10, 0, 0}, {-3, 1, 1, 1}, {6, 0, 7, 1},
 	} {
@@ -169,7 +169,7 @@ func TestProgressIsShownWhileATaskRuns(t *testing.T) {
 		t.Errorf("ended at %d: %s", rec.End, diff)
 	}
 	close(end)
-	ts.ended(t, upid)
+	ts.awaitEnd(t, upid)
 }
 
 func TestTasksAreReadBackAfterARestart(t *testing.T) {
@@ -179,7 +179,7 @@ func TestTasksAreReadBackAfterARestart(t *testing.T) {
 		tk.Logf("a line")
 		return errors.New("no disk")
 	})
-	want, wantLog := ts.ended(t, upid), lines(t, ts, upid)
+	want, wantLog := ts.awaitEnd(t, upid), lines(t, ts, upid)
 	again := openTasks(t, dir)
 	got, err := again.ListTasks(t.Context())
 	must(t, err)
@@ -197,7 +197,7 @@ func TestTaskInterruptedByARestartIsReported(t *testing.T) {
 	end := make(chan struct{})
 	upid := start(t, ts, "qmstart", "100", func(context.Context, *Task) error { <-end; return nil })
 	again := openTasks(t, dir) // the agent that starts after a crash
-	got := again.ended(t, upid)
+	got := again.awaitEnd(t, upid)
 	if got.ExitStatus != "interrupted: the agent was restarted" || got.End == 0 {
 		t.Errorf("the task of an agent that died is %+v", got)
 	}
@@ -206,7 +206,7 @@ func TestTaskInterruptedByARestartIsReported(t *testing.T) {
 		t.Error(diff)
 	}
 	close(end)
-	ts.ended(t, upid)
+	ts.awaitEnd(t, upid)
 }
 
 func TestTaskLogSurvivesAKilledAgent(t *testing.T) {
@@ -237,11 +237,11 @@ func TestTaskLogSurvivesAKilledAgent(t *testing.T) {
 	if diff := cmp.Diff(want, lines(t, again, upid)); diff != "" {
 		t.Error(diff)
 	}
-	if got := again.ended(t, upid); got.End != last.Unix() {
+	if got := again.awaitEnd(t, upid); got.End != last.Unix() {
 		t.Errorf("the last line is from %d, but the end time is %d", last.Unix(), got.End)
 	}
 	close(end)
-	ts.ended(t, upid)
+	ts.awaitEnd(t, upid)
 	if _, err := os.Stat(file); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the task has ended, and its log is kept twice: %v", err)
 	}
@@ -251,7 +251,7 @@ func TestCancellingAnEndedTaskChangesNothing(t *testing.T) {
 	dir := t.TempDir()
 	ts := openTasks(t, dir)
 	upid := start(t, ts, "qmstart", "100", func(context.Context, *Task) error { return nil })
-	ts.ended(t, upid)
+	ts.awaitEnd(t, upid)
 	want := lines(t, ts, upid)
 	for name, ts := range map[string]*List{"the same agent": ts, "the next agent": openTasks(t, dir)} {
 		if err := ts.CancelTask(t.Context(), upid); err != nil {
@@ -285,7 +285,7 @@ func TestOnlyTheNewestTasksAreKept(t *testing.T) {
 	}
 	ts := openTasks(t, dir)
 	upid := start(t, ts, "qmstart", "100", func(context.Context, *Task) error { return nil })
-	ts.ended(t, upid)
+	ts.awaitEnd(t, upid)
 	list, err := ts.ListTasks(t.Context())
 	must(t, err)
 	if len(list) != keptTasks || list[0].UPID != upid || list[1].UPID != fmt.Sprintf("UPID:n1:%04d", keptTasks-1) {
@@ -314,7 +314,7 @@ func TestOneUsersTasksDoNotDisplaceAnothers(t *testing.T) {
 		must(t, os.WriteFile(fmt.Sprintf("%s/UPID:%d.json", dir, i), data, 0o600))
 	}
 	ts := openTasks(t, dir)
-	ts.ended(t, start(t, ts, "qmstart", "100", func(context.Context, *Task) error { return nil }))
+	ts.awaitEnd(t, start(t, ts, "qmstart", "100", func(context.Context, *Task) error { return nil }))
 	wantKept := map[int]bool{0: false, 1: true, keptPerUser: true, keptPerUser + 1: false, keptPerUser + 2: true}
 	for i, want := range wantKept {
 		if _, err := ts.Task(t.Context(), fmt.Sprint("UPID:", i)); (err == nil) != want {
@@ -353,7 +353,7 @@ func TestARunningTaskIsNeverTrimmed(t *testing.T) {
 		ts.finished = append(ts.finished, id)
 	}
 	ts.mu.Unlock()
-	ts.ended(t, start(t, ts, "qmstart", "101", func(context.Context, *Task) error { return nil }))
+	ts.awaitEnd(t, start(t, ts, "qmstart", "101", func(context.Context, *Task) error { return nil }))
 	tk, err := ts.find(upid)
 	close(end)
 	must(t, err)
@@ -415,7 +415,7 @@ func TestAfterStopNothingIsStarted(t *testing.T) {
 	})
 	ts.Stop(errors.New("the agent is stopping"))
 	<-end
-	if rec := ts.ended(t, upid); rec.ExitStatus != "the agent on node n1 is stopping; retry later" {
+	if rec := ts.awaitEnd(t, upid); rec.ExitStatus != "the agent on node n1 is stopping; retry later" {
 		t.Errorf("the exit status is %q", rec.ExitStatus)
 	}
 	if err := ts.Wait(t.Context(), upid); !errors.Is(err, model.ErrUnavailable) {
@@ -439,10 +439,10 @@ func TestTaskBelongsToRequestingUser(t *testing.T) {
 			return err
 		})
 		must(t, err)
-		if got := ts.ended(t, upid); got.User != user || !strings.HasSuffix(upid, ":"+user+":") {
+		if got := ts.awaitEnd(t, upid); got.User != user || !strings.HasSuffix(upid, ":"+user+":") {
 			t.Errorf("the task of %s belongs to %s: %s", user, got.User, upid)
 		}
-		if got := ts.ended(t, inner); got.User != user {
+		if got := ts.awaitEnd(t, inner); got.User != user {
 			t.Errorf("a task started by the task of %s belongs to %s", user, got.User)
 		}
 		if got, err := openTasks(t, dir).Task(t.Context(), upid); err != nil || got.User != user {

@@ -27,8 +27,8 @@ import (
 type machine struct {
 	t  testing.TB
 	ns *os.File
-	// using keeps ns open. A name lookup can continue after its timeout.
-	using sync.RWMutex
+	// nsMu keeps ns open. A name lookup can continue after its timeout.
+	nsMu sync.RWMutex
 }
 
 func newMachine(t testing.TB) *machine {
@@ -40,8 +40,8 @@ func newMachine(t testing.TB) *machine {
 		return err
 	}))
 	t.Cleanup(func() {
-		m.using.Lock()
-		defer m.using.Unlock()
+		m.nsMu.Lock()
+		defer m.nsMu.Unlock()
 		m.ns.Close()
 	})
 	m.sh("echo 0 >/proc/sys/net/ipv4/ip_forward; echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter; ip link set lo up")
@@ -51,8 +51,8 @@ func newMachine(t testing.TB) *machine {
 func (m *machine) path() string { return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), m.ns.Fd()) }
 
 func (m *machine) do(f func() error) error {
-	m.using.RLock()
-	defer m.using.RUnlock()
+	m.nsMu.RLock()
+	defer m.nsMu.RUnlock()
 	return sys.InNamespaces([]*os.File{m.ns}, f)
 }
 
@@ -113,17 +113,17 @@ func receive(t testing.TB, c net.Conn, n int) []byte {
 	return data
 }
 
-// echoes checks a connection with more than one full packet in each direction.
-func echoes(t testing.TB, c net.Conn) {
+// wantEcho checks a connection with more than one full packet in each direction.
+func wantEcho(t testing.TB, c net.Conn) {
 	t.Helper()
 	testutil.Must(t, c.SetDeadline(time.Time{}))
 	testutil.Value(c.Write(make([]byte, 20000)))(t)
 	receive(t, c, 20000)
 }
 
-// blocked checks that none of the servers can be reached. It reads each socket's state after the wait, so a slow
+// wantBlocked checks that none of the servers can be reached. It reads each socket's state after the wait, so a slow
 // machine gives a connection more time, not less.
-func (m *machine) blocked(addresses ...string) {
+func (m *machine) wantBlocked(addresses ...string) {
 	m.t.Helper()
 	sockets := map[string]int{}
 	for _, address := range addresses {
@@ -143,8 +143,8 @@ func (m *machine) blocked(addresses ...string) {
 	}
 }
 
-// site is a cluster whose nodes are network namespaces. Its router has 10.10.1.254, and leads to the outside.
-type site struct {
+// testbed is a cluster whose nodes are network namespaces. Its router has 10.10.1.254, and leads to the outside.
+type testbed struct {
 	*cluster
 
 	router, outside *machine
@@ -152,7 +152,7 @@ type site struct {
 	dir             string
 }
 
-func newSite(t testing.TB) *site {
+func newTestbed(t testing.TB) *testbed {
 	if !testutil.Privileged() {
 		t.Skip("needs privileges to create a network namespace")
 	}
@@ -161,7 +161,7 @@ func newSite(t testing.TB) *site {
 			t.Skipf("%s is not installed", program)
 		}
 	}
-	s := &site{router: newMachine(t), outside: newMachine(t), machines: map[string]*machine{}}
+	s := &testbed{router: newMachine(t), outside: newMachine(t), machines: map[string]*machine{}}
 	s.dir = testutil.Value(os.MkdirTemp("", "sauh"))(t)
 	t.Cleanup(func() { _ = os.RemoveAll(s.dir) })
 	testutil.Must(t, os.Chmod(s.dir, 0o755))
@@ -200,7 +200,7 @@ type fakeGuest struct {
 
 func (g fakeGuest) server() string { return g.address.String() + ":22" }
 
-func (s *site) plugGuest(node string, id model.VMID, network string) fakeGuest {
+func (s *testbed) plugGuest(node string, id model.VMID, network string) fakeGuest {
 	g := fakeGuest{machine: newMachine(s.t), id: id, network: network}
 	g.plug("eth0", s.machines[node], network, qemu.TapName(id, 0))
 	g.sh("ip link set eth0 address %s", macOf(id))
@@ -209,7 +209,7 @@ func (s *site) plugGuest(node string, id model.VMID, network string) fakeGuest {
 }
 
 // boot creates a guest that configures itself by DHCP.
-func (s *site) boot(node string, id model.VMID, name, network, more string) fakeGuest {
+func (s *testbed) boot(node string, id model.VMID, name, network, more string) fakeGuest {
 	s.t.Helper()
 	s.create(node, id, name, network, more)
 	address := s.start(node, id)
@@ -230,7 +230,7 @@ echo "$ip router=$router dns=$dns domain=$domain mtu=$mtu"
 }
 
 // migrate moves a guest's NIC to another node and announces it, as QEMU does.
-func (s *site) migrate(g fakeGuest, from, to string) {
+func (s *testbed) migrate(g fakeGuest, from, to string) {
 	port := qemu.TapName(g.id, 0)
 	s.put(model.IntentPrefix+g.id.String(), model.Intent{Source: from, Target: to})
 	testutil.Must(s.t, s.nodes[to].Ready(s.t.Context(), g.id))
@@ -240,7 +240,7 @@ func (s *site) migrate(g fakeGuest, from, to string) {
 	g.sh("busybox arping -q -U -c 1 -w 1 -I eth0 %s || true", g.address)
 }
 
-// lookup asks the guest's gateway.
+// lookup resolves a name through the guest's gateway.
 func (g fakeGuest) lookup(name, server string) string {
 	resolver := net.Resolver{PreferGo: true, Dial: func(
 		ctx context.Context, network, _ string,
