@@ -58,11 +58,13 @@ type Info struct {
 	Protected bool
 	// Verification is nil if the backup has never been verified.
 	Verification *Verification
-	// Identity is the UID of the guest, or the UUID of the cluster. Earlier releases and Proxmox VE record none.
+	// Identity is the UID of the guest, which distinguishes it from other guests that have had its ID, or the UUID of
+	// the cluster. Earlier releases and Proxmox VE record none.
 	Identity string
 
-	// Relation and Owners are set by the agent's catalog, not by a target. Owners is nil unless the backup belongs to a
-	// guest that was destroyed in this cluster.
+	// Relation and Owners are set by the backup catalog of the agent (Sauh's per-node service), not by a target. Owners
+	// lists who had access to the guest, and is nil unless the backup belongs to a guest that was destroyed in this
+	// cluster.
 	Relation Relation             `json:"-"`
 	Owners   *access.FormerOwners `json:"-"`
 }

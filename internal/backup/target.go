@@ -23,7 +23,7 @@ type Target interface {
 	// that dst omits. An empty dst therefore verifies the backup.
 	Read(ctx context.Context, name string, dst Destination) error
 	Annotate(ctx context.Context, name string, a Annotation) error
-	// Delete returns model.ErrBusy for a protected backup.
+	// Delete returns model.ErrBusy for a backup that has Info.Protected set.
 	Delete(ctx context.Context, name string) error
 	// Maintain frees the space of deleted and interrupted backups. It is safe while others write and read. The caller
 	// ensures that only one node runs it at a time.

@@ -18,13 +18,13 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// trickle yields a number of bytes ten times per second, until its context ends.
-type trickle struct {
+// slowReader yields a number of bytes ten times per second, until its context ends.
+type slowReader struct {
 	done  <-chan struct{}
 	bytes int
 }
 
-func (r trickle) Read(p []byte) (int, error) {
+func (r slowReader) Read(p []byte) (int, error) {
 	select {
 	case <-r.done:
 		return 0, io.EOF
@@ -37,14 +37,14 @@ func TestProgramIOCountsAsProgress(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	var advances atomic.Int32
+	var stallResets atomic.Int32
 	ctx = storage.WithStallResetHook(ctx, func() {
-		if advances.Add(1) == 2 { // the first may come from loading the program
+		if stallResets.Add(1) == 2 { // the first may come from loading the program
 			cancel()
 		}
 	})
-	_ = storage.Run(ctx, trickle{ctx.Done(), 32 << 10}, nil, "cat")
-	if n := advances.Load(); n < 2 {
+	_ = storage.Run(ctx, slowReader{ctx.Done(), 32 << 10}, nil, "cat")
+	if n := stallResets.Load(); n < 2 {
 		t.Errorf("got %d advances, want 2", n)
 	}
 }
@@ -56,7 +56,7 @@ func TestAProgramThatOnlyExchangesKeepalivesStalls(t *testing.T) {
 	defer stop()
 	ctx, cancel := storage.WithStallTimeout(limit, 2500*time.Millisecond)
 	defer cancel()
-	if err := storage.Run(ctx, trickle{ctx.Done(), 100}, nil, "cat"); !errors.Is(err, model.ErrUnavailable) {
+	if err := storage.Run(ctx, slowReader{ctx.Done(), 100}, nil, "cat"); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("got %v, want a stall", err)
 	}
 }

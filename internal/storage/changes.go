@@ -8,13 +8,13 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Changes is the header of a stream that updates an image from one snapshot to a later one. The changed parts follow,
-// each with its offset and new content, so replaying a stream from the start is safe.
+// Changes is the header of a replication stream that updates an image from the snapshot From to the later snapshot To.
+// The changed parts follow, each with its offset and new content, so replaying a stream from the start is safe.
 type Changes struct {
 	From Mark  `json:"from"` // zero for a full stream, which may omit zeroes
 	To   Mark  `json:"to"`
 	Size int64 `json:"size"` // of the image, in bytes
-	// Segment is nil if the stream has all changes. It is only sent to a [Stager].
+	// Segment is nil if the stream has all changes. It is only sent to a driver that implements [Stager].
 	Segment *Segment `json:"segment,omitempty"`
 }
 

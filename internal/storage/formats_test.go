@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// converted writes a disk of 1 MiB in a format, and returns the image and the disk's content.
-func converted(t *testing.T, name, format, options string) (file string, content []byte) {
+// writeConverted writes a disk of 1 MiB in a format, and returns the image and the disk's content.
+func writeConverted(t *testing.T, name, format, options string) (file string, content []byte) {
 	t.Helper()
 	if _, err := exec.LookPath("qemu-img"); err != nil {
 		t.Skip("needs qemu-img")
@@ -64,7 +64,7 @@ func TestImagesAreImportedWholeAndRefusedWhenTruncated(t *testing.T) {
 		{"cloud.img", "qcow2", "compat=0.10"},
 	} {
 		t.Run(c[0], func(t *testing.T) {
-			file, want := converted(t, c[0], c[1], c[2])
+			file, want := writeConverted(t, c[0], c[1], c[2])
 			wantContent(t, file, want)
 			info, err := os.Stat(file)
 			testutil.Must(t, err)
@@ -76,7 +76,7 @@ func TestImagesAreImportedWholeAndRefusedWhenTruncated(t *testing.T) {
 
 func TestVMDKImagesWithExtentsAreImported(t *testing.T) {
 	for _, variant := range []string{"monolithicFlat", "twoGbMaxExtentSparse", "twoGbMaxExtentFlat"} {
-		file, want := converted(t, "My Server.vmdk", "vmdk", "subformat="+variant)
+		file, want := writeConverted(t, "My Server.vmdk", "vmdk", "subformat="+variant)
 		wantContent(t, file, want)
 		if variant == "monolithicFlat" {
 			wantContent(t, strings.TrimSuffix(file, ".vmdk")+"-flat.vmdk", want)
@@ -101,7 +101,7 @@ func editFooter(t *testing.T, file string, at func(size int) int, edit func(foot
 }
 
 func TestAVHDImageKeepsTheDataBeyondItsGeometry(t *testing.T) {
-	file, want := converted(t, "disk.vhd", "vpc", "subformat=fixed,force_size=on")
+	file, want := writeConverted(t, "disk.vhd", "vpc", "subformat=fixed,force_size=on")
 	editFooter(t, file, func(size int) int { return size - 512 }, func(footer []byte) {
 		copy(footer[28:], "vpc ")
 		copy(footer[56:], []byte{0, 30, 4, 17}) // 2040 of 2048 sectors
@@ -110,13 +110,13 @@ func TestAVHDImageKeepsTheDataBeyondItsGeometry(t *testing.T) {
 }
 
 func TestADifferencingVHDImageIsRefused(t *testing.T) {
-	file, _ := converted(t, "disk.vhd", "vpc", "subformat=dynamic")
+	file, _ := writeConverted(t, "disk.vhd", "vpc", "subformat=dynamic")
 	editFooter(t, file, func(int) int { return 0 }, func(footer []byte) { footer[63] = 4 })
 	wantRefusal(t, file, "is a differencing disk")
 }
 
 func TestARawImageThatEndsWithinASectorIsPadded(t *testing.T) {
-	file, want := converted(t, "router.img", "raw", "preallocation=off")
+	file, want := writeConverted(t, "router.img", "raw", "preallocation=off")
 	want = want[:1<<19+13]
 	testutil.Must(t, os.Truncate(file, int64(len(want))))
 	wantContent(t, file, want)

@@ -51,7 +51,7 @@ func TestHungStorageBlocksOnlyOneCall(t *testing.T) {
 	})
 }
 
-// A client that retries with short timeouts must not fill the agent with hung calls.
+// A client that retries with short timeouts must not fill the agent (Sauh's per-node service) with hung calls.
 func TestShortTimeoutsLeaveFewBlockedCalls(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var waits storage.BlockedCalls

@@ -13,7 +13,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The checks that precede qemu-img blame the image for what they refuse, and accept no extent but the image's own.
+// Every error of the checks that precede qemu-img reports an invalid image, and the checks accept no extent but the
+// image's own.
 func FuzzImportedHeaders(f *testing.F) {
 	for _, b := range signatures() {
 		f.Add(append(append(make([]byte, b.at), b.magic...), make([]byte, sectorSize)...))

@@ -2,8 +2,9 @@
 // opens. Each driver has its own package and passes the suite in storagetest. Drivers do not import each other, except
 // that those based on a directory (nfs) mount it and delegate the files to dir.
 //
-// Invariant: a driver never decides which node may write a volume; the lease does. The driver only declares in
-// [Features] whether late writes are possible. Start reading with [Driver].
+// Invariant: a driver never decides which node may write a volume; the node's HA lease (its time-limited permission to
+// run HA-managed guests) does. The driver only declares in [Features] whether late writes are possible: writes that
+// reach the storage after their guest was frozen or killed. Start reading with [Driver].
 package storage
 
 import (
@@ -76,10 +77,11 @@ type Features struct {
 	// Shared means that every node sees the same volumes.
 	Shared bool
 	// LateWrites means that writes handed to the kernel may still arrive after the node's processes are frozen or dead.
-	// Such a node must be reset at its deadline, unless UserSpace is set.
+	// Such a node must be reset when its lease expires, unless UserSpace is set.
 	LateWrites bool
 	// UserSpace means that QEMU is the storage's client, so every write leaves through a socket that the guest's
-	// process has created. The guard can then stop late writes by blocking these sockets.
+	// process has created. The guard (the node's self-fencing daemon) can then stop late writes by blocking these
+	// sockets.
 	UserSpace bool
 }
 
@@ -166,7 +168,8 @@ type Driver interface {
 	// volume's bases. Errors: ErrNotFound, ErrUnavailable, ErrUnreachable if the storage is at fault, and
 	// model.ErrInvalid for an import image (see FileStore).
 	File(ctx context.Context, volid string) (path string, f Format, err error)
-	// FenceMarkerPath returns the path of a node's fence marker: the node that takes over writes the new epoch there,
-	// and the guard of the frozen node reads it. It returns "" if the storage is not shared or has no files.
+	// FenceMarkerPath returns the path of a node's fence marker, a file that tells the node to fence itself (like SBD's
+	// poison pill). The node that takes over its guests writes the fenced node's new epoch (its fencing counter) there,
+	// and the fenced node's guard reads it. It returns "" if the storage is not shared or has no files.
 	FenceMarkerPath(node string) string
 }

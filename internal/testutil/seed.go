@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// seedVariable names another seed than the fixed one, to search for new failures.
+// seedVariable is the environment variable that replaces the fixed seed, to search for new failures.
 const seedVariable = "SAUH_TEST_SEED"
 
 func seed() (uint64, error) {

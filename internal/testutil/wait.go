@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Timeout is how long a test waits for something that must happen. It only guards against a hang, so it is far above
+// Timeout is how long a test waits for something that must happen. It only has to detect a hang, so it is far above
 // what a busy machine needs, even to boot an emulated guest, and below the 10 minutes after which go test gives up.
 const Timeout = 5 * time.Minute
 

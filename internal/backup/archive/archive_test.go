@@ -75,7 +75,7 @@ func wantFiles(t *testing.T, d *directory, want []string) {
 	}
 }
 
-func logged(t *testing.T) (context.Context, *strings.Builder) {
+func captureLog(t *testing.T) (context.Context, *strings.Builder) {
 	var log strings.Builder
 	return backup.WithLog(t.Context(), func(format string, args ...any) {
 		fmt.Fprintf(&log, format+"\n", args...)
@@ -311,7 +311,7 @@ func TestRenamedArchivesOfOtherProgramsAreRead(t *testing.T) {
 				t.Error(diff)
 			}
 			backuptest.WantDisks(t, d, volume, disks())
-			ctx, log := logged(t)
+			ctx, log := captureLog(t)
 			testutil.Must(t, d.Read(ctx, volume, backup.Destination{}))
 			if warned := strings.Contains(log.String(), "cannot be detected"); warned != (program == "cat") {
 				t.Errorf("got log %q", log)
@@ -348,10 +348,10 @@ func TestMemoryIsSkippedAndAMissingDiskIsRefused(t *testing.T) {
 	testutil.WantErrorWith(t, err, model.ErrInvalid, "does not fit the destination")
 }
 
-// fragmented reports its data in pieces that are smaller than a cluster, and beyond the size of its disk.
-type fragmented struct{ *backuptest.Image }
+// fragmentedImage reports its data in pieces that are smaller than a cluster, and beyond the size of its disk.
+type fragmentedImage struct{ *backuptest.Image }
 
-func (f fragmented) Data() iter.Seq2[backup.Extent, error] {
+func (f fragmentedImage) Data() iter.Seq2[backup.Extent, error] {
 	return func(yield func(backup.Extent, error) bool) {
 		for at := int64(100); at < 2*f.Size() && yield(backup.Extent{Offset: at, Length: 30_000}, nil); at += 40_000 {
 		}
@@ -362,7 +362,7 @@ func TestUnalignedDataIsReadOnceAndPaddedToASector(t *testing.T) {
 	const size = 300_001
 	d, image := openAt(t, t.TempDir()), backuptest.NewImage(size).Fill(1, 0, size)
 	src := backuptest.VM(100, 0, map[string]*backuptest.Image{disk: image})
-	src.Images[disk] = fragmented{image}
+	src.Images[disk] = fragmentedImage{image}
 	volume, _ := write(t, d, src, backup.WriteOptions{})
 	if image.BytesRead != size {
 		t.Errorf("read %d bytes", image.BytesRead)

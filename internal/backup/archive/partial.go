@@ -178,7 +178,7 @@ func (d *directory) isAbandoned(file string) bool {
 	return err == nil && time.Since(stat.ModTime()) > abandonedAfter
 }
 
-// sweep removes a partial archive unless its writer may be alive.
+// sweep removes a partial archive unless its writer may still be running.
 func (d *directory) sweep(ctx context.Context, file string, n name, host string) error {
 	abandoned := d.isAbandoned(file)
 	if host != d.host && !abandoned {

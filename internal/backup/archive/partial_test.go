@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func age(t *testing.T, paths ...string) {
+func makeOld(t *testing.T, paths ...string) {
 	for _, path := range paths {
 		testutil.Must(t, os.Chtimes(path, time.Time{}, time.Now().Add(-2*abandonedAfter)))
 	}
@@ -107,15 +107,15 @@ func TestOtherNodeRemovesOnlyOldUnlockedFiles(t *testing.T) {
 		testutil.Must(t, d.Maintain(t.Context()))
 		wantFiles(t, d, want)
 	}
-	age(t, path)
+	makeOld(t, path)
 	maintain(both)
 
-	// A file system whose locks do not reach other nodes shows a live writer like this.
+	// This is how a running writer appears on a file system whose locks do not reach other nodes.
 	kill()
 	testutil.Must(t, os.Chtimes(path, time.Time{}, time.Now()))
 	maintain(both)
 
-	age(t, path)
+	makeOld(t, path)
 	maintain(nil)
 }
 
@@ -131,7 +131,7 @@ func TestMaintenanceRemovesOnlyItsOwnStrayFiles(t *testing.T) {
 	want := append(testutil.Value(d.files())(t), "young.vma.sauh")
 	create("gone.vma.sauh", ".a.vma.notes-123")
 	for _, file := range testutil.Value(d.files())(t) {
-		age(t, d.join(file))
+		makeOld(t, d.join(file))
 	}
 	create("young.vma.sauh")
 	testutil.Must(t, d.Maintain(t.Context()))

@@ -33,7 +33,8 @@ type Place struct {
 	Incremental bool
 }
 
-// Run checks the contract of backup.Target. It opens the place twice, and reads with one what the other has written.
+// Run checks the contract of backup.Target. It opens the location twice, and reads through one target what the other
+// has written.
 func Run(t *testing.T, p Place) {
 	t.Helper()
 	writer, reader := open(t, p), open(t, p)
@@ -82,7 +83,7 @@ type suite struct {
 	id             model.VMID
 }
 
-func (s suite) want(err, kind error) {
+func (s suite) wantErr(err, kind error) {
 	s.t.Helper()
 	if !errors.Is(err, kind) {
 		s.t.Fatalf("got error %v, want %v", err, kind)
@@ -107,7 +108,7 @@ func (s suite) source(n int, image *Image) backup.Source {
 func (s suite) write(src backup.Source) backup.Result {
 	s.t.Helper()
 	result, err := s.writer.Write(s.t.Context(), src, s.options())
-	s.want(err, nil)
+	s.wantErr(err, nil)
 	return result
 }
 
@@ -115,7 +116,7 @@ func (s suite) write(src backup.Source) backup.Result {
 func (s suite) list() []backup.Info {
 	s.t.Helper()
 	all, err := s.reader.List(s.t.Context())
-	s.want(err, nil)
+	s.wantErr(err, nil)
 	all = slices.DeleteFunc(all, func(i backup.Info) bool { return i.VMID != s.id })
 	slices.SortFunc(all, func(a, b backup.Info) int { return a.Time.Compare(b.Time) })
 	return all
@@ -124,7 +125,7 @@ func (s suite) list() []backup.Info {
 func (s suite) wantManifest(name string, want backup.Manifest) {
 	s.t.Helper()
 	got, err := s.reader.Manifest(s.t.Context(), name)
-	s.want(err, nil)
+	s.wantErr(err, nil)
 	s.equal("manifest", got, want)
 }
 
@@ -133,13 +134,13 @@ func (s suite) wantDisk(name string, want *Image) {
 	WantDisks(s.t, s.reader, name, map[string]*Image{disk: want})
 }
 
-func small(seed uint64) *Image { return NewImage(mib).Fill(seed, 4096, 100_000) }
+func smallImage(seed uint64) *Image { return NewImage(mib).Fill(seed, 4096, 100_000) }
 
 func (s suite) empty() {
 	all, err := s.reader.List(s.t.Context())
-	s.want(err, nil)
+	s.wantErr(err, nil)
 	s.equal("list", all, []backup.Info{})
-	s.want(s.writer.Maintain(s.t.Context()), nil)
+	s.wantErr(s.writer.Maintain(s.t.Context()), nil)
 	s.wantNotFound("backup/vzdump-qemu-100-2026_01_02-03_04_05.vma")
 	s.wantNotFound("backup/vm/100/2026-01-02T03:04:05Z")
 }
@@ -148,10 +149,10 @@ func (s suite) wantNotFound(name string) {
 	s.t.Helper()
 	ctx := s.t.Context()
 	_, err := s.reader.Manifest(ctx, name)
-	s.want(err, model.ErrNotFound)
-	s.want(s.reader.Read(ctx, name, backup.Destination{}), model.ErrNotFound)
-	s.want(s.reader.Annotate(ctx, name, backup.Annotation{Notes: new("note")}), model.ErrNotFound)
-	s.want(s.reader.Delete(ctx, name), model.ErrNotFound)
+	s.wantErr(err, model.ErrNotFound)
+	s.wantErr(s.reader.Read(ctx, name, backup.Destination{}), model.ErrNotFound)
+	s.wantErr(s.reader.Annotate(ctx, name, backup.Annotation{Notes: new("note")}), model.ErrNotFound)
+	s.wantErr(s.reader.Delete(ctx, name), model.ErrNotFound)
 }
 
 func (s suite) roundTrip() {
@@ -167,7 +168,7 @@ func (s suite) roundTrip() {
 	o := s.options()
 	o.Identity, o.Notes = "UID", "first line\nzweite Zeile: ä <b>"
 	result, err := s.writer.Write(ctx, src, o)
-	s.want(err, nil)
+	s.wantErr(err, nil)
 	info := result.Info
 	if !strings.HasPrefix(info.Name, "backup/") || info.Format == "" || info.Size <= 0 {
 		s.t.Errorf("got %+v, want a name, a format and a size", info)
@@ -185,7 +186,7 @@ func (s suite) roundTrip() {
 	s.wantManifest(info.Name, src.Manifest)
 	WantDisks(s.t, s.reader, info.Name, images)
 	s.wantDisk(info.Name, images[disk])
-	s.want(s.reader.Read(ctx, info.Name, backup.Destination{}), nil)
+	s.wantErr(s.reader.Read(ctx, info.Name, backup.Destination{}), nil)
 	if reports.Load() == 0 {
 		s.t.Error("a verification reports no progress")
 	}
@@ -195,15 +196,15 @@ func (s suite) diskless() {
 	src := VM(s.id, 0, nil)
 	name := s.write(src).Info.Name
 	s.wantManifest(name, src.Manifest)
-	s.want(s.reader.Read(s.t.Context(), name, backup.Destination{}), nil)
+	s.wantErr(s.reader.Read(s.t.Context(), name, backup.Destination{}), nil)
 }
 
 func (s suite) sameTime() {
-	first := s.write(s.source(0, small(1))).Info
-	_, err := s.reader.Write(s.t.Context(), s.source(0, small(2)), s.options())
-	s.want(err, model.ErrExists)
+	first := s.write(s.source(0, smallImage(1))).Info
+	_, err := s.reader.Write(s.t.Context(), s.source(0, smallImage(2)), s.options())
+	s.wantErr(err, model.ErrExists)
 	s.equal("list", s.list(), []backup.Info{first})
-	s.wantDisk(first.Name, small(1))
+	s.wantDisk(first.Name, smallImage(1))
 }
 
 func (s suite) cluster() {
@@ -215,14 +216,14 @@ func (s suite) cluster() {
 	s.equal("type", info.Type, backup.Cluster)
 	s.equal("list", s.list(), []backup.Info{info})
 	s.wantManifest(info.Name, m)
-	s.want(s.reader.Read(s.t.Context(), info.Name, backup.Destination{}), nil)
+	s.wantErr(s.reader.Read(s.t.Context(), info.Name, backup.Destination{}), nil)
 }
 
 func (s suite) annotate() {
-	want := s.write(s.source(0, small(1))).Info
+	want := s.write(s.source(0, smallImage(1))).Info
 	step := func(a backup.Annotation) {
 		s.t.Helper()
-		s.want(s.writer.Annotate(s.t.Context(), want.Name, a), nil)
+		s.wantErr(s.writer.Annotate(s.t.Context(), want.Name, a), nil)
 		s.equal("list", s.list(), []backup.Info{want})
 	}
 	want.Notes = "before the upgrade"
@@ -236,21 +237,21 @@ func (s suite) annotate() {
 	step(backup.Annotation{})
 	want.Notes, want.Protected = "", false
 	step(backup.Annotation{Notes: new(""), Protected: new(false)})
-	s.wantDisk(want.Name, small(1))
+	s.wantDisk(want.Name, smallImage(1))
 }
 
 func (s suite) protect() {
 	ctx := s.t.Context()
 	o := s.options()
 	o.Protected, o.Notes = true, "keep"
-	result, err := s.writer.Write(ctx, s.source(0, small(1)), o)
-	s.want(err, nil)
+	result, err := s.writer.Write(ctx, s.source(0, smallImage(1)), o)
+	s.wantErr(err, nil)
 	name := result.Info.Name
 	s.equal("protected", result.Info.Protected, true)
-	s.want(s.reader.Delete(ctx, name), model.ErrBusy)
-	s.wantDisk(name, small(1))
-	s.want(s.writer.Annotate(ctx, name, backup.Annotation{Protected: new(false)}), nil)
-	s.want(s.writer.Delete(ctx, name), nil)
+	s.wantErr(s.reader.Delete(ctx, name), model.ErrBusy)
+	s.wantDisk(name, smallImage(1))
+	s.wantErr(s.writer.Annotate(ctx, name, backup.Annotation{Protected: new(false)}), nil)
+	s.wantErr(s.writer.Delete(ctx, name), nil)
 	s.equal("list", s.list(), []backup.Info{})
 	s.wantNotFound(name)
 }
@@ -271,10 +272,10 @@ func (s suite) failure() {
 			return c.returned
 		}
 		_, err := s.writer.Write(ctx, s.source(0, image), s.options())
-		s.want(err, c.want)
+		s.wantErr(err, c.want)
 		s.equal("list", s.list(), []backup.Info{})
 	}
-	s.wantDisk(s.write(s.source(0, small(1))).Info.Name, small(1))
+	s.wantDisk(s.write(s.source(0, smallImage(1))).Info.Name, smallImage(1))
 }
 
 func (s suite) concurrent() {
@@ -305,7 +306,7 @@ func (s suite) concurrent() {
 	all, listErr := s.reader.List(s.t.Context())
 	maintainErr := s.reader.Maintain(s.t.Context())
 	close(resume)
-	s.want(errors.Join(<-done, listErr, maintainErr), nil)
+	s.wantErr(errors.Join(<-done, listErr, maintainErr), nil)
 	if slices.ContainsFunc(all, func(i backup.Info) bool { return i.VMID == s.id }) {
 		s.t.Error("a running backup is listed")
 	}
@@ -317,9 +318,9 @@ type fullDisk struct{}
 func (fullDisk) WriteAt([]byte, int64) (int, error) { return 0, storage.ErrNoSpace }
 
 func (s suite) badDestination() {
-	name := s.write(s.source(0, small(1))).Info.Name
+	name := s.write(s.source(0, smallImage(1))).Info.Name
 	err := s.reader.Read(s.t.Context(), name, backup.Destination{Disks: map[string]io.WriterAt{disk: fullDisk{}}})
-	s.want(err, storage.ErrNoSpace)
+	s.wantErr(err, storage.ErrNoSpace)
 	if errors.Is(err, backup.ErrCorrupt) {
 		s.t.Errorf("the error is attributed to the backup: %v", err)
 	}
@@ -342,13 +343,13 @@ func (s suite) changes() {
 		}
 	}
 	s.wantDisk(first.Info.Name, before)
-	s.want(s.writer.Delete(s.t.Context(), first.Info.Name), nil)
-	s.want(s.writer.Maintain(s.t.Context()), nil)
+	s.wantErr(s.writer.Delete(s.t.Context(), first.Info.Name), nil)
+	s.wantErr(s.writer.Maintain(s.t.Context()), nil)
 	s.wantDisk(second.Info.Name, image)
 }
 
 func (s suite) unknownBase() {
-	src := s.source(0, small(1))
+	src := s.source(0, smallImage(1))
 	first := s.write(src)
 	mark := src.Disks[0].Mark
 	full := func(n int, image *Image, base string) {
@@ -358,8 +359,8 @@ func (s suite) unknownBase() {
 		s.equal("incremental disks", result.Incremental, []string{})
 		s.wantDisk(result.Info.Name, image)
 	}
-	full(1, small(2), "unknown")
+	full(1, smallImage(2), "unknown")
 	full(2, NewImage(2*mib).Fill(3, 0, 100_000), mark) // resized
-	s.want(s.writer.Delete(s.t.Context(), first.Info.Name), nil)
-	full(3, small(4), mark)
+	s.wantErr(s.writer.Delete(s.t.Context(), first.Info.Name), nil)
+	full(3, smallImage(4), mark)
 }

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// maxIndexSize keeps the worker below 256 MiB. It holds about a million files.
+	// maxIndexSize keeps the backup worker process below 256 MiB. It holds about a million files.
 	maxIndexSize = 150 << 20
 	// nodeSize and dirSize are the memory for an entry and for a directory, without their names, in bytes.
 	nodeSize, dirSize = 80, 450

@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// maxLine is below the size of guestfish's line buffer. It would run the rest of a longer line as a command.
+	// maxLine is below the size of guestfish's line buffer, because guestfish would run the rest of a longer line as a
+	// command.
 	maxLine = 8000
 	// maxOutput and maxMessage bound what is kept of a command's output and error, in bytes.
 	maxOutput, maxMessage = 32 << 20, 16 << 10
@@ -39,8 +40,8 @@ func quote(text string) string {
 	return string(append(out, '"'))
 }
 
-// run runs a command, and passes its output to w. After any error but a commandError or model.ErrInvalid, the appliance
-// is closed.
+// run runs a guestfish command in the appliance (libguestfs's helper VM), and passes its output to w. After any error
+// but a commandError or model.ErrInvalid, the appliance is closed.
 func (a *appliance) run(ctx context.Context, w io.Writer, argv ...string) error {
 	var line strings.Builder
 	line.WriteString("-" + argv[0]) // with the dash, guestfish continues after an error
@@ -128,7 +129,7 @@ func (a *appliance) copyOutput(w io.Writer) error {
 // takeMessage returns the errors since its last call, as one printable line.
 func (a *appliance) takeMessage() string {
 	data := make([]byte, maxMessage)
-	n, _ := a.messages.ReadAt(data, 0) // it is memory, and shorter than data
+	n, _ := a.messages.ReadAt(data, 0) // the file is in memory, so the only error is the expected short read
 	_ = a.messages.Truncate(0)
 	_, _ = a.messages.Seek(0, io.SeekStart) // guestfish shares the offset
 	var words []string

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// fileSystem is a device in the appliance that may hold files.
+// fileSystem is a device in the appliance (libguestfs's helper VM) that may hold files.
 type fileSystem struct {
 	// name is its directory in the backup's root, and kind is blkid's type, or "".
 	name, device, kind string

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// imageFiles are the files of what libguestfs calls a fixed appliance.
+// imageFiles are the files of what libguestfs calls a fixed appliance: the prebuilt image of its helper VM.
 func imageFiles() []string { return []string{"kernel", "initrd", "root"} }
 
 // Installed returns model.ErrUnavailable, with the packages to install, if libguestfs is missing.

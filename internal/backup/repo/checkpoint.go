@@ -32,8 +32,8 @@ const (
 type checkpoint struct {
 	// id is the ID of its catalog entry.
 	id string
-	// savedAt is when it was last written, or when the pass began. storedBytes is what the operation had stored by
-	// then.
+	// savedAt is when it was last written, or when this attempt to write the backup began. storedBytes is what the
+	// operation had stored by then.
 	savedAt     time.Time
 	storedBytes int64
 }

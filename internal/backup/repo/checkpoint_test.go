@@ -42,7 +42,7 @@ func TestAnUploadOfSeveralDaysCommitsInOnePass(t *testing.T) {
 	for i, name := range []string{device, "drive-scsi1"} {
 		image := backuptest.NewImage(segmentSize+3*mib).Fill(uint64(i), 0, 3*mib).Fill(uint64(i+2), segmentSize, 3*mib)
 		image.OnRead = func(int64, int) error {
-			f.ahead.Add(int64(7 * time.Hour))
+			f.clockOffset.Add(int64(7 * time.Hour))
 			other.wantListed()
 			return other.Maintain(t.Context())
 		}
@@ -75,14 +75,14 @@ func (b killedWriter) remove(ctx context.Context, id blob.ID) error {
 	return b.backend.remove(ctx, id)
 }
 
-// interrupted returns an image of 64 MiB whose backup, at 1 MiB/s, was killed near its end.
-func (f fixture) interrupted() *backuptest.Image {
+// interruptedBackup returns an image of 64 MiB whose backup, at 1 MiB/s, was killed near its end.
+func (f fixture) interruptedBackup() *backuptest.Image {
 	f.t.Helper()
 	var dead atomic.Bool
-	victim, image := f.reopen(), filled(1, 64*mib)
+	victim, image := f.reopen(), filledImage(1, 64*mib)
 	victim.store.backend = killedWriter{victim.store.backend, &dead}
 	image.OnRead = func(offset int64, _ int) error {
-		f.ahead.Add(int64(time.Second))
+		f.clockOffset.Add(int64(time.Second))
 		dead.Store(offset >= 60*mib)
 		return nil
 	}
@@ -95,15 +95,15 @@ func (f fixture) interrupted() *backuptest.Image {
 
 func TestAKilledBackupIsResumedDaysLater(t *testing.T) {
 	f := newDirectoryFixture(t)
-	image := f.interrupted()
+	image := f.interruptedBackup()
 	for range 5 {
-		testutil.Must(t, f.nextDay())
+		testutil.Must(t, f.maintainNextDay())
 	}
 	result := f.write(100, 1, image)
 	if result.Stored > 32*mib {
 		t.Errorf("stored %d MiB of 64 again, want at most half", result.Stored/mib)
 	}
-	f.want(result, image)
+	f.wantRestored(result, image)
 	c := testutil.Value(f.loadCatalog(t.Context()))(t)
 	left := c.checkpointTombstones(checkpointsOf(record{Type: backup.VM, VMID: 100}))
 	equal(t, "checkpoints after the backup", len(left), 0)
@@ -111,11 +111,11 @@ func TestAKilledBackupIsResumedDaysLater(t *testing.T) {
 
 func TestADamagedCheckpointDoesNotBlockMaintenance(t *testing.T) {
 	f := newDirectoryFixture(t)
-	image := filled(1, mib)
+	image := filledImage(1, mib)
 	kept := f.write(101, 0, image)
-	failing := filled(2, 3*mib)
+	failing := filledImage(2, 3*mib)
 	failing.OnRead = func(offset int64, _ int) error {
-		f.ahead.Add(int64(checkpointEvery))
+		f.clockOffset.Add(int64(checkpointEvery))
 		if offset > 0 {
 			return model.ErrUnavailable
 		}
@@ -130,14 +130,14 @@ func TestADamagedCheckpointDoesNotBlockMaintenance(t *testing.T) {
 	c.get(id, &m)
 	m.RootEntry.ObjectID = testutil.Value(object.ParseID("k" + strings.Repeat("ab", 16)))(t)
 	testutil.Must(t, f.commit(t.Context(), c.newEntry(id, c.entries[id].Labels, m)))
-	testutil.Must(t, f.nextDay())
-	f.want(kept, image)
+	testutil.Must(t, f.maintainNextDay())
+	f.wantRestored(kept, image)
 }
 
 func TestTheDataOfAnAbandonedBackupIsFreed(t *testing.T) {
 	f := newDirectoryFixture(t)
-	f.interrupted()
-	f.ahead.Add(int64(checkpointLifetime))
+	f.interruptedBackup()
+	f.clockOffset.Add(int64(checkpointLifetime))
 	f.collect()
 	equal(t, "bytes of data", f.packBytes(), int64(0))
 }

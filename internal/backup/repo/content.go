@@ -12,7 +12,7 @@ import (
 	"github.com/kopia/kopia/repo/content"
 )
 
-// maxContentSize is the largest content that the package reads.
+// maxContentSize is the size of the largest content (kopia's term for a deduplicated block) that the package reads.
 const maxContentSize = 256 << 20
 
 // fetch reads a content from the target, and authenticates it. kopia's own reader would trust its cache, and sync each

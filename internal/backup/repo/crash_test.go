@@ -27,14 +27,15 @@ import (
 
 const childVariable = "SAUH_TEST_REPOSITORY_CHILD"
 
-// child is an operation in a process of its own.
+// child is a repository operation that runs in a child process.
 type child struct {
 	At    backup.Repository
 	Ahead int64
-	// KillAt is the change of the target before which the process kills itself. 0 is none.
+	// KillAt is the number of the write or removal on the target before which the process kills itself. 0 means never.
 	KillAt int64
 
-	// Write is the number of a backup of guest 101. Otherwise Delete or Annotate is a name, or maintenance runs.
+	// Write is the number of the backup of guest 101 to write. Otherwise Delete or Annotate names the backup to change.
+	// If none is set, maintenance runs.
 	Write            int
 	Delete, Annotate string
 }
@@ -50,7 +51,7 @@ func TestMain(m *testing.M) {
 	}
 }
 
-func childImage(n int) *backuptest.Image { return filled(uint64(1000+n), packSize+mib) }
+func childImage(n int) *backuptest.Image { return filledImage(uint64(1000+n), packSize+mib) }
 
 func (c child) main(ctx context.Context) error {
 	var ahead, left atomic.Int64
@@ -58,7 +59,7 @@ func (c child) main(ctx context.Context) error {
 	left.Store(c.KillAt)
 	set := testSettings(&ahead)
 	future := set.wrap
-	set.wrap = func(b backend) backend { return fatalBackend{future(b), &left} }
+	set.wrap = func(b backend) backend { return selfKillingBackend{future(b), &left} }
 	t, err := open(ctx, c.At, set)
 	switch {
 	case err != nil:
@@ -74,26 +75,26 @@ func (c child) main(ctx context.Context) error {
 	return err
 }
 
-type fatalBackend struct {
+type selfKillingBackend struct {
 	backend
-	left *atomic.Int64
+	remainingSteps *atomic.Int64
 }
 
-func (b fatalBackend) step() {
-	if b.left.Add(-1) == 0 {
+func (b selfKillingBackend) step() {
+	if b.remainingSteps.Add(-1) == 0 {
 		syscall.Kill(os.Getpid(), syscall.SIGKILL)
 		time.Sleep(time.Hour)
 	}
 }
 
-func (b fatalBackend) put(ctx context.Context, id blob.ID, data []byte) error {
-	if id != "kopia.maintenance" { // which is written after each of a dozen tasks
+func (b selfKillingBackend) put(ctx context.Context, id blob.ID, data []byte) error {
+	if id != "kopia.maintenance" { // kopia writes that blob after each of a dozen maintenance tasks
 		b.step()
 	}
 	return b.backend.put(ctx, id, data)
 }
 
-func (b fatalBackend) remove(ctx context.Context, id blob.ID) error {
+func (b selfKillingBackend) remove(ctx context.Context, id blob.ID) error {
 	b.step()
 	return b.backend.remove(ctx, id)
 }
@@ -123,17 +124,17 @@ func killAtEachStep(t *testing.T, try func(step int64) (killed bool)) {
 }
 
 func TestAKilledWriteListsNoPartialBackup(t *testing.T) {
-	servers(t, (*testing.T).TempDir, func(t *testing.T, s *repotest.Server) {
+	forEachBackend(t, (*testing.T).TempDir, func(t *testing.T, s *repotest.Server) {
 		f := newFixture(t, s.Repository)
-		earlier := filled(1, mib)
+		earlier := filledImage(1, mib)
 		first := f.write(100, 0, earlier)
 		killAtEachStep(t, func(step int64) bool {
 			n := int(step)
 			killed := child{At: s.Repository, KillAt: step, Write: n}.run(t)
-			f.want(first, earlier)
+			f.wantRestored(first, earlier)
 			name := record{Type: backup.VM, VMID: 101, Time: backuptest.Time(n).Unix()}.name()
 			if slices.Contains(f.names(), name) || !killed {
-				f.want(backup.Result{Info: backup.Info{Name: name}}, childImage(n))
+				f.wantRestored(backup.Result{Info: backup.Info{Name: name}}, childImage(n))
 				testutil.Must(t, f.Delete(t.Context(), name))
 			}
 			f.wantListed(first)
@@ -144,13 +145,13 @@ func TestAKilledWriteListsNoPartialBackup(t *testing.T) {
 		if got := f.packBytes(); got > packSize { // kopia does not rewrite the only short pack
 			t.Errorf("%d bytes of data are left, want one pack", got)
 		}
-		f.reopen().want(first, earlier)
+		f.reopen().wantRestored(first, earlier)
 	})
 }
 
 func TestDeleteAndAnnotateAreAtomicWhenKilled(t *testing.T) {
 	f := newDirectoryFixture(t)
-	at, image := f.at, filled(1, mib)
+	at, image := f.at, filledImage(1, mib)
 	at.Cache = t.TempDir()
 	id := model.VMID(100)
 	try := func(c func(name string) child, after func(backup.Info) []backup.Info) bool {
@@ -163,7 +164,7 @@ func TestDeleteAndAnnotateAreAtomicWhenKilled(t *testing.T) {
 			equal(t, "backups", got, after(result.Info))
 		}
 		if len(got) > 0 {
-			f.want(result, image)
+			f.wantRestored(result, image)
 		}
 		return killed
 	}
@@ -182,7 +183,7 @@ func TestDeleteAndAnnotateAreAtomicWhenKilled(t *testing.T) {
 
 func TestKilledMaintenanceDamagesNothing(t *testing.T) {
 	f := newDirectoryFixture(t)
-	image := filled(1, packSize+4*mib)
+	image := filledImage(1, packSize+4*mib)
 	kept := f.write(100, 0, image)
 	for n := 1; n < maxBatches/2+1; n++ {
 		parent := kept
@@ -190,11 +191,11 @@ func TestKilledMaintenanceDamagesNothing(t *testing.T) {
 		testutil.Must(t, f.Delete(t.Context(), parent.Info.Name))
 	}
 	at, before := f.at, f.packBytes()
-	for range 4 { // in which maintenance compacts, marks, rewrites, drops and deletes
+	for range 4 { // over these days, maintenance compacts, marks, rewrites, drops and deletes
 		// Each step of each day starts from the same state.
 		saved := t.TempDir()
 		testutil.Must(t, os.CopyFS(saved, os.DirFS(at.Path)))
-		ahead := f.ahead.Add(int64(25 * time.Hour))
+		ahead := f.clockOffset.Add(int64(25 * time.Hour))
 		killAtEachStep(t, func(step int64) bool {
 			testutil.Must(t, errors.Join(os.RemoveAll(at.Path), os.CopyFS(at.Path, os.DirFS(saved))))
 			at.Cache = t.TempDir()
@@ -204,12 +205,12 @@ func TestKilledMaintenanceDamagesNothing(t *testing.T) {
 			}
 			testutil.Must(t, os.RemoveAll(f.at.Cache))
 			f.wantListed(kept)
-			f.want(kept, image)
+			f.wantRestored(kept, image)
 			return killed
 		})
 	}
 	f.collect()
-	f.want(kept, image)
+	f.wantRestored(kept, image)
 	if got := f.packBytes(); got > before-packSize {
 		t.Errorf("%d of %d bytes of data are left, want one pack less", got, before)
 	}
@@ -227,7 +228,7 @@ func TestProcessesShareACache(t *testing.T) {
 	names := f.names()
 	equal(t, "number of backups", len(names), 4)
 	for i, name := range names {
-		f.want(backup.Result{Info: backup.Info{Name: name}}, childImage(i+1))
+		f.wantRestored(backup.Result{Info: backup.Info{Name: name}}, childImage(i+1))
 	}
 }
 
@@ -237,16 +238,16 @@ func TestAFullTargetCanBeRestoredFromAndFreed(t *testing.T) {
 		dir = tmpfs(t, 64)
 		return dir
 	}
-	servers(t, mount, func(t *testing.T, s *repotest.Server) {
+	forEachBackend(t, mount, func(t *testing.T, s *repotest.Server) {
 		f := newFixture(t, s.Repository)
-		earlier := filled(1, mib)
-		first, second := f.write(100, 0, earlier), f.write(100, 1, filled(2, 12*mib))
+		earlier := filledImage(1, mib)
+		first, second := f.write(100, 0, earlier), f.write(100, 1, filledImage(2, 12*mib))
 		before := f.packBytes()
-		_, err := f.Write(t.Context(), source(100, 2, filled(3, 64*mib)), backup.WriteOptions{})
+		_, err := f.Write(t.Context(), source(100, 2, filledImage(3, 64*mib)), backup.WriteOptions{})
 		testutil.WantErrorWith(t, err, storage.ErrNoSpace, "add space")
 		f.wantListed(first, second)
 		if s.Repository.S3 != nil {
-			f.want(first, earlier)
+			f.wantRestored(first, earlier)
 			return // MinIO frees space in the background
 		}
 		equal(t, "bytes of data after the failure", f.packBytes(), before)
@@ -254,10 +255,10 @@ func TestAFullTargetCanBeRestoredFromAndFreed(t *testing.T) {
 		fill(t, dir)
 		testutil.Must(t, f.verify(first))
 		testutil.Must(t, f.Delete(t.Context(), second.Info.Name))
-		f.recover()
-		later := filled(4, 8*mib)
-		f.want(f.write(100, 2, later), later)
-		f.want(first, earlier)
+		f.retryMaintenance()
+		later := filledImage(4, 8*mib)
+		f.wantRestored(f.write(100, 2, later), later)
+		f.wantRestored(first, earlier)
 	})
 }
 
@@ -270,12 +271,12 @@ func (d killingDisk) WriteAt(p []byte, _ int64) (int, error) {
 }
 
 func TestAKilledServerFailsTheOperation(t *testing.T) {
-	servers(t, (*testing.T).TempDir, func(t *testing.T, s *repotest.Server) {
+	forEachBackend(t, (*testing.T).TempDir, func(t *testing.T, s *repotest.Server) {
 		if s.Kill == nil {
-			return // TestAnUnmountedRepositoryIsUnavailable
+			return // TestAnUnmountedRepositoryIsUnavailable covers a directory
 		}
 		f := newFixture(t, s.Repository)
-		earlier, image := filled(1, 16*mib), filled(2, 32*mib)
+		earlier, image := filledImage(1, 16*mib), filledImage(2, 32*mib)
 		first := f.write(100, 0, earlier)
 		image.OnRead = func(offset int64, _ int) error {
 			if offset == packSize+3*mib {
@@ -293,7 +294,7 @@ func TestAKilledServerFailsTheOperation(t *testing.T) {
 
 		s.Start()
 		f.wantListed(first)
-		f.reopen().want(first, earlier)
+		f.reopen().wantRestored(first, earlier)
 		equal(t, "incremental disks", f.write(100, 1, earlier).Incremental, []string{device})
 	})
 }

@@ -16,7 +16,8 @@ import (
 const (
 	// chunkCacheSize is the capacity of the cache of chunks, in bytes. A file system reads less than a chunk at a time.
 	chunkCacheSize = 32 << 20
-	// indexCacheSize is the capacity of the cache of indexes, in spans. The top index of a 4 TiB disk fills a quarter.
+	// indexCacheSize is the capacity of the cache of indexes, in index entries (spans). The top index of a 4 TiB disk
+	// fills a quarter.
 	indexCacheSize = 1 << 18
 )
 

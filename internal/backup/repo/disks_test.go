@@ -41,7 +41,7 @@ func TestOpenDisksReadAnyRangeAndReportLostData(t *testing.T) {
 	const size = 2*segmentSize + 1000 // the second segment is empty
 	image := backuptest.NewImage(size).Fill(1, segmentSize-mib, mib).Fill(2, 2*segmentSize, 1000)
 	var name string
-	packs := f.added("p", func() { name = f.write(100, 1, image).Info.Name })
+	packs := f.addedBlobs("p", func() { name = f.write(100, 1, image).Info.Name })
 	disk := testutil.Value(f.openDisks(t.Context(), name))(t)[0]
 	for _, e := range [][2]int64{{0, 1}, {segmentSize - mib - 7, 2 * mib}, {2*segmentSize - 5, 1005}, {size, 0}} {
 		got, want := make([]byte, e[1]), make([]byte, e[1])
@@ -114,7 +114,7 @@ func restoreOneFile(t testing.TB, sizeMiB int64) float64 {
 		t.Errorf("got %q after reading %.1f %%; want %q and less than 5 %%", got.String(), percent, content)
 	}
 
-	// The appliance takes a failed read for a damaged file, but the repository knows the cause.
+	// libguestfs reports a failed read as a damaged file, so the error must come from the repository.
 	for _, pack := range testutil.Value(filepath.Glob(at.Path + "/p/*/*"))(t) {
 		testutil.Must(t, os.Remove(pack))
 	}

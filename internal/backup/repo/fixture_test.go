@@ -27,22 +27,22 @@ import (
 const (
 	mib    = 1 << 20
 	device = "drive-scsi0"
-	// keyDerivation is why most tests are slow.
+	// keyDerivation is the reason that most tests pass to testutil.Slow.
 	keyDerivation = "derives a repository's key several times"
 )
 
 // fixture is an open repository with a clock that tests can advance.
 type fixture struct {
 	*target
-	t     *testing.T
-	at    backup.Repository
-	ahead *atomic.Int64
+	t           *testing.T
+	at          backup.Repository
+	clockOffset *atomic.Int64
 }
 
 func newFixture(t *testing.T, at backup.Repository) fixture {
 	t.Helper()
 	testutil.Must(t, Init(t.Context(), at))
-	return fixture{t: t, at: at, ahead: new(atomic.Int64)}.reopen()
+	return fixture{t: t, at: at, clockOffset: new(atomic.Int64)}.reopen()
 }
 
 func newDirectoryFixture(t *testing.T) fixture {
@@ -77,7 +77,7 @@ func (b futureBackend) stat(ctx context.Context, id blob.ID) (blob.Metadata, err
 func (f fixture) reopen() fixture {
 	f.t.Helper()
 	f.at.Cache = f.t.TempDir()
-	f.target = testutil.Value(open(f.t.Context(), f.at, testSettings(f.ahead)))(f.t)
+	f.target = testutil.Value(open(f.t.Context(), f.at, testSettings(f.clockOffset)))(f.t)
 	f.t.Cleanup(func() { testutil.Must(f.t, f.Close()) })
 	return f
 }
@@ -86,7 +86,7 @@ func source(id model.VMID, n int, image *backuptest.Image) backup.Source {
 	return backuptest.VM(id, n, map[string]*backuptest.Image{device: image})
 }
 
-func filled(seed uint64, size int64) *backuptest.Image {
+func filledImage(seed uint64, size int64) *backuptest.Image {
 	return backuptest.NewImage(size).Fill(seed, 0, size)
 }
 
@@ -99,7 +99,7 @@ func (f fixture) write(id model.VMID, n int, image *backuptest.Image) backup.Res
 	return result
 }
 
-func (f fixture) want(r backup.Result, image *backuptest.Image) {
+func (f fixture) wantRestored(r backup.Result, image *backuptest.Image) {
 	f.t.Helper()
 	backuptest.WantDisks(f.t, f, r.Info.Name, map[string]*backuptest.Image{device: image})
 }
@@ -126,9 +126,9 @@ func (f fixture) wantListed(results ...backup.Result) {
 	equal(f.t, "backups", f.names(), want)
 }
 
-// nextDay runs the maintenance of the next day.
-func (f fixture) nextDay() error {
-	f.ahead.Add(int64(25 * time.Hour))
+// maintainNextDay advances the clock by a day and runs maintenance.
+func (f fixture) maintainNextDay() error {
+	f.clockOffset.Add(int64(25 * time.Hour))
 	return f.Maintain(f.t.Context())
 }
 
@@ -138,7 +138,7 @@ const daysToFree = 6
 func (f fixture) collect() {
 	f.t.Helper()
 	for range daysToFree {
-		testutil.Must(f.t, f.nextDay())
+		testutil.Must(f.t, f.maintainNextDay())
 	}
 }
 
@@ -168,8 +168,8 @@ func tree(t *testing.T, dir string) map[string]string {
 	return all
 }
 
-// added returns the blob files with a prefix that f creates.
-func (f fixture) added(prefix string, create func()) []string {
+// addedBlobs returns the blob files with a prefix that appear while create runs.
+func (f fixture) addedBlobs(prefix string, create func()) []string {
 	pattern := filepath.Join(f.at.Path, prefix, "*", "*.f")
 	before, _ := filepath.Glob(pattern)
 	create()
@@ -177,8 +177,8 @@ func (f fixture) added(prefix string, create func()) []string {
 	return slices.DeleteFunc(after, func(name string) bool { return slices.Contains(before, name) })
 }
 
-// servers runs a test on each backend. A directory has no Kill and no Start.
-func servers(t *testing.T, dir func(*testing.T) string, test func(*testing.T, *repotest.Server)) {
+// forEachBackend runs a test on each backend. The directory backend has no Kill and no Start.
+func forEachBackend(t *testing.T, dir func(*testing.T) string, test func(*testing.T, *repotest.Server)) {
 	testutil.Slow(t, "starts SSH and S3 servers")
 	t.Run("directory", func(t *testing.T) { test(t, &repotest.Server{Repository: repotest.Directory(t, dir(t))}) })
 	t.Run("sftp", func(t *testing.T) { test(t, repotest.StartSFTP(t, repotest.Options{Dir: dir(t)})) })

@@ -23,8 +23,8 @@ import (
 const (
 	// abandonedAfter is the age at which a temporary file or cache is deleted.
 	abandonedAfter = 24 * time.Hour
-	// lostAfter is how long maintenance waits for the user to restore a damaged batch. It then frees the data of the
-	// backups in that batch.
+	// lostAfter is how long maintenance waits for the user to restore a damaged batch (the catalog entries of one
+	// commit). It then frees the data of the backups in that batch.
 	lostAfter = 7 * 24 * time.Hour
 	// maxBatches is the number of batches at which the catalog is compacted. kopia would do that at 16.
 	maxBatches = 12

@@ -57,7 +57,7 @@ func TestEachOperationReportsItsPhasesWithBytes(t *testing.T) {
 	var (
 		mu     sync.Mutex
 		phase  string
-		phases []string // those with bytes
+		phases []string // only the phases that reported bytes
 	)
 	ctx := storage.WithPhases(t.Context(), func(p string) {
 		mu.Lock()
@@ -73,7 +73,7 @@ func TestEachOperationReportsItsPhasesWithBytes(t *testing.T) {
 	})
 	target := testutil.Value(Open(ctx, f.at))(t)
 	defer target.Close()
-	name := testutil.Value(target.Write(ctx, source(100, 0, filled(1, mib)), backup.WriteOptions{}))(t).Info.Name
+	name := testutil.Value(target.Write(ctx, source(100, 0, filledImage(1, mib)), backup.WriteOptions{}))(t).Info.Name
 	dst := backup.Destination{Disks: map[string]io.WriterAt{device: backuptest.NewImage(mib)}}
 	testutil.Must(t, target.Read(ctx, name, dst))
 	testutil.Must(t, target.Read(ctx, name, backup.Destination{}))

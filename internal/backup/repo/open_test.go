@@ -29,7 +29,7 @@ func openError(t *testing.T, at backup.Repository) error {
 
 func TestAWrongPasswordChangesNothing(t *testing.T) {
 	f := newDirectoryFixture(t)
-	f.write(100, 0, filled(1, mib))
+	f.write(100, 0, filledImage(1, mib))
 	before := tree(t, f.at.Path)
 	wrong := f.at
 	wrong.Password = "wrong"
@@ -61,7 +61,7 @@ func TestInitRefusesADirectoryWithOtherFiles(t *testing.T) {
 }
 
 func TestOnlyOneOfConcurrentInitsCreatesTheRepository(t *testing.T) {
-	servers(t, (*testing.T).TempDir, func(t *testing.T, s *repotest.Server) {
+	forEachBackend(t, (*testing.T).TempDir, func(t *testing.T, s *repotest.Server) {
 		var wg sync.WaitGroup
 		errs := make([]error, 3)
 		with := func(i int) backup.Repository {
@@ -88,9 +88,9 @@ func TestOnlyOneOfConcurrentInitsCreatesTheRepository(t *testing.T) {
 
 func TestAnUnmountedRepositoryIsUnavailable(t *testing.T) {
 	f := newDirectoryFixture(t)
-	image := filled(1, 2*mib)
+	image := filledImage(1, 2*mib)
 	first := f.write(100, 0, image)
-	second := filled(2, 2*mib)
+	second := filledImage(2, 2*mib)
 	second.OnRead = func(offset int64, _ int) error {
 		if offset == 0 {
 			return nil
@@ -105,16 +105,16 @@ func TestAnUnmountedRepositoryIsUnavailable(t *testing.T) {
 	testutil.Must(t, os.Remove(f.at.Path)) // which fails unless it is empty
 	testutil.Must(t, os.Rename(f.at.Path+".away", f.at.Path))
 	f.wantListed(first)
-	f.want(first, image)
+	f.wantRestored(first, image)
 }
 
 func TestTheCacheMayBeDeletedOrDamaged(t *testing.T) {
 	f := newDirectoryFixture(t)
-	image := filled(1, 2*mib)
+	image := filledImage(1, 2*mib)
 	image.OnRead = func(int64, int) error { return os.RemoveAll(f.at.Cache) }
 	first := f.write(100, 0, image)
 	testutil.Must(t, os.RemoveAll(f.at.Cache))
-	f.want(first, image)
+	f.wantRestored(first, image)
 	testutil.Must(t, openError(t, f.at))
 	for name := range tree(t, f.at.Cache) {
 		if name = filepath.Join(f.at.Cache, name); strings.HasSuffix(name, ".sndx") {
@@ -124,7 +124,7 @@ func TestTheCacheMayBeDeletedOrDamaged(t *testing.T) {
 	}
 	f.target = testutil.Value(open(t.Context(), f.at, defaults()))(t)
 	defer f.Close()
-	f.want(first, image)
+	f.wantRestored(first, image)
 }
 
 func TestAnUnresponsiveServerIsUnavailable(t *testing.T) {

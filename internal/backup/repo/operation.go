@@ -15,7 +15,8 @@ import (
 // cleanupTimeout limits how long a failed operation delays its error to free space.
 const cleanupTimeout = 10 * time.Second
 
-// operation is the state of one call of a Target's method. It reaches the store through the context.
+// operation is the state of one call of a Target's method. The context carries it to [store], the blob storage that
+// kopia uses.
 //
 // kopia retries some requests forever and drops the cause of others. The store therefore cancels the operation on its
 // first failure, and that failure is the operation's error.

@@ -54,8 +54,8 @@ func withFormat(ctx context.Context, at backup.Repository, set settings, f func(
 	return s.run(ctx, func(ctx context.Context) error { return f(ctx, s) })
 }
 
-// loadFormat reads the blobs that the password encrypts, and returns the repository's ID. The store returns these
-// versions from then on: kopia reads them again every 15 minutes, and would fail after a change of the password.
+// loadFormat reads the blobs that the password encrypts, and returns the repository's ID. From then on, s serves these
+// copies to kopia, which reads the blobs again every 15 minutes and would fail after a change of the password.
 func (s *store) loadFormat(ctx context.Context) (id []byte, err error) {
 	data, err := s.get(ctx, format.KopiaRepositoryBlobID, 0, -1)
 	if errors.Is(err, blob.ErrBlobNotFound) {
@@ -104,8 +104,8 @@ func (s *store) tryPasswords(at backup.Repository, open func(password string) er
 	return err
 }
 
-// passwordWriter is a store for kopia's ChangePassword, which writes two blobs and leaves a repository that no password
-// opens if it is interrupted between them.
+// passwordWriter wraps the blob storage for kopia's ChangePassword, which writes two blobs and leaves a repository that
+// no password opens if it is interrupted between them.
 type passwordWriter struct{ *store }
 
 // PutBlob deletes the first of those blobs, the retention configuration, instead of writing it. Its absence means no

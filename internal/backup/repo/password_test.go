@@ -17,9 +17,9 @@ import (
 )
 
 func TestAPasswordIsChangedDuringABackup(t *testing.T) {
-	servers(t, (*testing.T).TempDir, func(t *testing.T, s *repotest.Server) {
+	forEachBackend(t, (*testing.T).TempDir, func(t *testing.T, s *repotest.Server) {
 		f := newFixture(t, s.Repository)
-		earlier, image := filled(1, mib), filled(2, 2*mib)
+		earlier, image := filledImage(1, mib), filledImage(2, 2*mib)
 		first := f.write(100, 0, earlier)
 		changed := f.at
 		changed.Password = "new"
@@ -32,7 +32,7 @@ func TestAPasswordIsChangedDuringABackup(t *testing.T) {
 			set.wrap = func(b backend) backend { return indexCounter{b, &reads} }
 			testutil.Must(t, testutil.Value(open(t.Context(), changed, set))(t).Close())
 			equal(t, "reads of the index", reads.Load(), int64(0))
-			f.ahead.Add(int64(time.Hour)) // kopia reads the format again
+			f.clockOffset.Add(int64(time.Hour)) // kopia reads the format again
 			return nil
 		}
 		second := f.write(101, 0, image)
@@ -42,8 +42,8 @@ func TestAPasswordIsChangedDuringABackup(t *testing.T) {
 		testutil.WantErrorWith(t, ChangePassword(t.Context(), changed, ""), model.ErrInvalid, "requires a password")
 		f.at.PendingPassword = changed.Password
 		f = f.reopen()
-		f.want(first, earlier)
-		f.want(second, image)
+		f.wantRestored(first, earlier)
+		f.wantRestored(second, image)
 		testutil.Must(t, f.verify(second))
 	})
 }

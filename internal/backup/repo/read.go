@@ -72,7 +72,7 @@ func (t *target) Read(ctx context.Context, name string, dst backup.Destination) 
 	if len(dst.Disks) > 0 {
 		return t.recordDamage(ctx, name, read(t))
 	}
-	// A restore may profit from a cached index or catalog. A verification must not.
+	// A restore may use a cached index or catalog. A verification must read them from the target.
 	err := t.store.run(ctx, func(ctx context.Context) error {
 		operationOf(ctx).meter(ctx, model.PhaseLoadIndex)
 		return t.withoutCache(ctx, read)

@@ -42,7 +42,7 @@ type record struct {
 	Files    []part      `json:"files,omitempty"`
 	Disks    []part      `json:"disks,omitempty"`
 	Identity string      `json:"identity,omitempty"`
-	// Generation is the damage.Generation at which the backup was written.
+	// Generation is the repository's damage generation when the backup was written; see [damage].
 	Generation string `json:"generation,omitempty"`
 
 	// entry is the ID of the snapshot, and root its directory.
@@ -126,7 +126,7 @@ func (c *catalog) find(name string) (record, error) {
 	return record{}, model.Errorf(model.ErrNotFound, "backup %s does not exist", name)
 }
 
-// checkIntact returns an error if a batch is damaged.
+// checkIntact returns an error if a batch (the catalog entries of one commit) is damaged.
 func (c *catalog) checkIntact() error {
 	for _, err := range c.damaged {
 		return fmt.Errorf("part of the repository's list of backups is damaged: %w", err)

@@ -11,8 +11,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// checkReferences returns errStale if garbage collection has deleted a content that the backup needs. It skips the
-// segments of parents that are still in the catalog, which cannot have been collected.
+// checkReferences returns errStale if garbage collection has deleted a content (a deduplicated block) that the backup
+// needs. It skips the segments inherited from earlier backups that are still in the catalog, which cannot have been
+// collected.
 func (p *pass) checkReferences(ctx context.Context, c *catalog, root object.ID) error {
 	workers, ctx := errgroup.WithContext(ctx)
 	workers.SetLimit(readers)

@@ -65,7 +65,7 @@ func TestARequestIsRetriedThroughAnOutage(t *testing.T) {
 func TestALargeIndexBlobReportsProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		data := make([]byte, 32*mib+1)
-		testutil.Value(filled(1, int64(len(data))).ReadAt(data, 0))(t)
+		testutil.Value(filledImage(1, int64(len(data))).ReadAt(data, 0))(t)
 		s := &store{settings: defaults(), backend: slowLink{data: data}}
 		ctx, stop := storage.WithStallTimeout(t.Context(), storage.StallTimeout)
 		defer stop()
@@ -94,7 +94,7 @@ func (b indexCounter) get(ctx context.Context, id blob.ID, offset, length int64)
 
 func TestInitDoesNotLoadTheIndex(t *testing.T) {
 	f := newDirectoryFixture(t)
-	f.write(100, 0, filled(1, mib))
+	f.write(100, 0, filledImage(1, mib))
 	var reads atomic.Int64
 	set, at := defaults(), f.at
 	set.wrap, at.Cache = func(b backend) backend { return indexCounter{b, &reads} }, t.TempDir()
@@ -114,7 +114,7 @@ func (d interruptedDisk) WriteAt(p []byte, offset int64) (int, error) {
 }
 
 func TestABackupAndARestoreSurviveAnOutageOfTheTarget(t *testing.T) {
-	servers(t, (*testing.T).TempDir, func(t *testing.T, s *repotest.Server) {
+	forEachBackend(t, (*testing.T).TempDir, func(t *testing.T, s *repotest.Server) {
 		f := newFixture(t, s.Repository)
 		f.store.settings = defaults()
 		if path := s.Repository.Path; s.Kill == nil {
@@ -130,7 +130,7 @@ func TestABackupAndARestoreSurviveAnOutageOfTheTarget(t *testing.T) {
 				s.Start()
 			})
 		}
-		image, restored := filled(1, 16*mib), backuptest.NewImage(16*mib)
+		image, restored := filledImage(1, 16*mib), backuptest.NewImage(16*mib)
 		image.OnRead = func(offset int64, _ int) error {
 			if offset == 4*mib {
 				outage()

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func conform(t *testing.T, at backup.Repository) {
+func runConformanceSuite(t *testing.T, at backup.Repository) {
 	testutil.Must(t, Init(t.Context(), at))
 	backuptest.Run(t, backuptest.Place{
 		Open:        func() (backup.Target, error) { return Open(t.Context(), at) },
@@ -17,14 +17,14 @@ func conform(t *testing.T, at backup.Repository) {
 	})
 }
 
-func TestDirectoryTargetConformance(t *testing.T) { conform(t, repotest.Directory(t, "")) }
+func TestDirectoryTargetConformance(t *testing.T) { runConformanceSuite(t, repotest.Directory(t, "")) }
 
 func TestSFTPTargetConformance(t *testing.T) {
 	testutil.Slow(t, "starts an SSH server")
-	conform(t, repotest.StartSFTP(t, repotest.Options{}).Repository)
+	runConformanceSuite(t, repotest.StartSFTP(t, repotest.Options{}).Repository)
 }
 
 func TestS3TargetConformance(t *testing.T) {
 	testutil.Slow(t, "starts an S3 server")
-	conform(t, repotest.StartS3(t, repotest.Options{TLS: true}).Repository)
+	runConformanceSuite(t, repotest.StartS3(t, repotest.Options{TLS: true}).Repository)
 }

@@ -29,7 +29,7 @@ const (
 	imageSuffix = ".img"
 )
 
-// errStale means that a pass relied on data that has since been deleted or found damaged.
+// errStale means that an attempt to write a backup relied on data that has since been deleted or found damaged.
 var errStale = errors.New("data in the repository was deleted or found damaged during the backup")
 
 func (t *target) Write(ctx context.Context, src backup.Source, o backup.WriteOptions) (backup.Result, error) {

@@ -33,7 +33,7 @@ func TestKopiaKeepsAndReadsAnIncrementalBackupWithoutItsParent(t *testing.T) {
 	if got := f.packBytes(); got > before-packSize {
 		t.Errorf("%d of %d bytes of data are left, want one pack less", got, before)
 	}
-	f.want(child, image)
+	f.wantRestored(child, image)
 
 	ctx, config := t.Context(), filepath.Join(t.TempDir(), "config")
 	storage := testutil.Value(filesystem.New(ctx, &filesystem.Options{Path: f.at.Path}, false))(t)
@@ -76,7 +76,7 @@ func TestEveryBackupOfARandomHistoryIsRestored(t *testing.T) {
 					image.Fill(random.Uint64(), offset, length)
 				}
 			}
-			f.want(f.write(100, 10*i+n, image), image)
+			f.wantRestored(f.write(100, 10*i+n, image), image)
 		}
 	}
 }
@@ -90,14 +90,14 @@ func TestSparseDiskBackupSkipsHoles(t *testing.T) {
 		if result.Read > mib || result.Stored > mib {
 			t.Errorf("read %d and stored %d bytes, want at most 1 MiB", result.Read, result.Stored)
 		}
-		f.want(result, image)
+		f.wantRestored(result, image)
 	}
 }
 
 func TestFileMaySpanSeveralContents(t *testing.T) {
 	f := newDirectoryFixture(t)
 	dump := make([]byte, 2*maxPiece+1)
-	testutil.Value(filled(1, int64(len(dump))).ReadAt(dump, 0))(t)
+	testutil.Value(filledImage(1, int64(len(dump))).ReadAt(dump, 0))(t)
 	src := backup.Source{
 		Type: backup.Cluster, Time: backuptest.Time(0), Files: map[string][]byte{backup.ClusterDump: dump, "empty": {}},
 	}
@@ -112,7 +112,7 @@ func TestFileMaySpanSeveralContents(t *testing.T) {
 func TestAParentMayBeCollectedWhileItsChildIsWritten(t *testing.T) {
 	f := newDirectoryFixture(t)
 	other := f.reopen()
-	image := filled(1, 4*mib)
+	image := filledImage(1, 4*mib)
 	parent := f.write(100, 0, image)
 	image.OnRead = func(int64, int) error {
 		image.OnRead = nil
@@ -123,12 +123,12 @@ func TestAParentMayBeCollectedWhileItsChildIsWritten(t *testing.T) {
 	child := f.write(100, 1, image.Fill(2, mib, 1000))
 	equal(t, "incremental disks", child.Incremental, []string{})
 	other.collect()
-	f.reopen().want(child, image)
+	f.reopen().wantRestored(child, image)
 }
 
 func TestIncrementalNeedsIntactParentOfSameGuest(t *testing.T) {
 	f := newDirectoryFixture(t)
-	image := filled(1, mib)
+	image := filledImage(1, mib)
 	f.write(100, 0, image)
 	failed := f.write(101, 0, image)
 	equal(t, "incremental disks of another guest", failed.Incremental, []string{})
@@ -140,10 +140,10 @@ func TestIncrementalNeedsIntactParentOfSameGuest(t *testing.T) {
 
 func TestTheCatalogSurvivesCompactionAndSkewedClocks(t *testing.T) {
 	f := newDirectoryFixture(t)
-	image := filled(1, 1000)
+	image := filledImage(1, 1000)
 	var kept backup.Result
 	for n := range maxBatches {
-		f.ahead.Add(-1e9)
+		f.clockOffset.Add(-1e9)
 		kept = f.write(100, 0, image)
 		if n < maxBatches-1 {
 			testutil.Must(t, f.Delete(t.Context(), kept.Info.Name))
@@ -156,5 +156,5 @@ func TestTheCatalogSurvivesCompactionAndSkewedClocks(t *testing.T) {
 	if c := testutil.Value(f.loadCatalog(t.Context()))(t); len(c.batches) >= maxBatches {
 		t.Errorf("the catalog has %d batches", len(c.batches))
 	}
-	f.want(kept, image)
+	f.wantRestored(kept, image)
 }

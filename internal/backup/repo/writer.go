@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/backup"
 )
 
-// flushAfter is the number of contents after which a session writes its index, which is in memory until then.
+// flushAfter is the number of contents (deduplicated blocks) after which a session writes its index, which is in memory
+// until then.
 const flushAfter = 64 << 10
 
 // writer adds objects to a session. It is safe for concurrent use.

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/backup"
 )
 
-// maxExtents keeps the map of a sparse file below the 1 MiB that earlier releases read.
+// maxExtents keeps the map of a sparse file below 1 MiB, the most that earlier Sauh releases can read.
 const maxExtents = 25_000
 
 // dataExtents returns the parts of a file that are not holes. If there are too many, small holes count as data.

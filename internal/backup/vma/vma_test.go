@@ -51,12 +51,12 @@ func extent(clusters ...cluster) []byte {
 	return raw
 }
 
-func encoded(t testing.TB, devices ...Device) []byte {
+func encodeHeader(t testing.TB, devices ...Device) []byte {
 	return testutil.Value(header(devices...).encode([]byte(testUUID)))(t)
 }
 
-// patched changes a header, and corrects its checksum.
-func patched(raw []byte, sumAt, at int, data string) []byte {
+// patchHeader changes a header, and corrects its checksum.
+func patchHeader(raw []byte, sumAt, at int, data string) []byte {
 	raw = slices.Clone(raw)
 	copy(raw[at:], data)
 	setChecksum(raw, sumAt)
@@ -161,7 +161,7 @@ func TestTheWriterProducesTheLayoutOfProxmoxVE(t *testing.T) {
 	}
 	setChecksum(want, 32)
 	e := extent(cluster{1, 0, 0}, cluster{1, 1, 2}, cluster{1, 2, 0})
-	if diff := cmp.Diff(slices.Concat(want, patched(e[:512], 24, 8, uuid), e[512:]), archive.Bytes()); diff != "" {
+	if diff := cmp.Diff(slices.Concat(want, patchHeader(e[:512], 24, 8, uuid), e[512:]), archive.Bytes()); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -188,17 +188,17 @@ func TestWriterRejectsUnrestorableInput(t *testing.T) {
 	}
 }
 
-// interleaved has what only Proxmox VE writes: clusters out of order, a whole last cluster, unused entries, and memory
-// that exceeds its estimate.
-func interleaved(t testing.TB) []byte {
-	return slices.Concat(encoded(t, Device{"a", ClusterSize + 512}, Device{VMState, 512}, Device{"b", 8192}),
+// interleavedArchive returns an archive with features that only Proxmox VE writes: clusters out of order, a whole last
+// cluster, unused entries, and memory that exceeds its estimate.
+func interleavedArchive(t testing.TB) []byte {
+	return slices.Concat(encodeHeader(t, Device{"a", ClusterSize + 512}, Device{VMState, 512}, Device{"b", 8192}),
 		extent(cluster{1, 1, 0xffff}, cluster{2, 0, 1}, cluster{}, cluster{3, 0, 2}),
 		extent(),
 		extent(cluster{2, 1, 1}, cluster{1, 0, 0x8000}))
 }
 
 func TestClustersMayAppearInAnyOrder(t *testing.T) {
-	_, got, err := extract(bytes.NewReader(interleaved(t)))
+	_, got, err := extract(bytes.NewReader(interleavedArchive(t)))
 	testutil.Must(t, err)
 	fill := func(value byte, n int) []byte { return bytes.Repeat([]byte{value}, n) }
 	if diff := cmp.Diff(map[string][]byte{
@@ -210,9 +210,9 @@ func TestClustersMayAppearInAnyOrder(t *testing.T) {
 	}
 }
 
-// damaged returns archives by a part of their error.
-func damaged(t testing.TB) map[string][]byte {
-	h := encoded(t, Device{"a", ClusterSize + 512}, Device{VMState, 512})
+// damagedArchives returns corrupt archives, keyed by a part of the expected error text.
+func damagedArchives(t testing.TB) map[string][]byte {
+	h := encodeHeader(t, Device{"a", ClusterSize + 512}, Device{VMState, 512})
 	first, empty := extent(cluster{1, 0, 1}), extent(cluster{1, 0, 0})
 	flipped := func(raw []byte, at int) []byte {
 		raw = slices.Clone(raw)
@@ -222,46 +222,46 @@ func damaged(t testing.TB) map[string][]byte {
 	return map[string][]byte{
 		"not a VMA archive":                  []byte("./etc/vzdump/pct.conf"),
 		"does not match its checksum":        flipped(h, 12300),
-		"size of 4294967295":                 patched(h, 32, 56, "\xff\xff\xff\xff"),
-		"size of 512":                        patched(h, 32, 56, "\x00\x00\x02\x00"),
-		"it is truncated":                    patched(h, 32, 56, "\x00\x40\x00\x00"),
-		"outside the header":                 patched(h, 32, 52, "\xff\xff\xff\xff"),
-		"entry 0 of the table of files":      patched(h, 32, 3068, "\xff\xff\xff\xff"),
-		"entry 1 of the table of files":      patched(h, 32, 2048, string(h[2044:2048])),
-		"entry 1 of the table of devices":    patched(h, 32, 4136, "\x80"),
-		"entry 2 of the table of devices":    patched(h, 32, 4160, string(h[4128:4132])),
+		"size of 4294967295":                 patchHeader(h, 32, 56, "\xff\xff\xff\xff"),
+		"size of 512":                        patchHeader(h, 32, 56, "\x00\x00\x02\x00"),
+		"it is truncated":                    patchHeader(h, 32, 56, "\x00\x40\x00\x00"),
+		"outside the header":                 patchHeader(h, 32, 52, "\xff\xff\xff\xff"),
+		"entry 0 of the table of files":      patchHeader(h, 32, 3068, "\xff\xff\xff\xff"),
+		"entry 1 of the table of files":      patchHeader(h, 32, 2048, string(h[2044:2048])),
+		"entry 1 of the table of devices":    patchHeader(h, 32, 4136, "\x80"),
+		"entry 2 of the table of devices":    patchHeader(h, 32, 4160, string(h[4128:4132])),
 		"header of an extent is damaged":     slices.Concat(h, flipped(first, 47)),
-		"belongs to another archive":         slices.Concat(h, patched(empty, 24, 8, "x")),
-		"claims 65535 blocks, but lists 0":   slices.Concat(h, patched(empty, 24, 6, "\xff\xff")),
+		"belongs to another archive":         slices.Concat(h, patchHeader(empty, 24, 8, "x")),
+		"claims 65535 blocks, but lists 0":   slices.Concat(h, patchHeader(empty, 24, 6, "\xff\xff")),
 		"unknown device 3":                   slices.Concat(h, extent(cluster{3, 0, 0})),
 		"cluster 0 of a appears twice":       slices.Concat(h, first, empty),
 		"cluster 2 is beyond the end of a":   slices.Concat(h, extent(cluster{1, 2, 0})),
 		"a block of cluster 1 is beyond":     slices.Concat(h, extent(cluster{1, 1, 2})),
 		"1 of vmstate is out of order":       slices.Concat(h, extent(cluster{2, 1, 0})),
 		"1 of the 2 clusters of a are":       slices.Concat(h, first),
-		"4294967296 of the 4294967296 clust": encoded(t, Device{"a", maxDeviceSize}),
+		"4294967296 of the 4294967296 clust": encodeHeader(t, Device{"a", maxDeviceSize}),
 	}
 }
 
 func TestCorruptArchiveErrorNamesDamagedPart(t *testing.T) {
-	for part, archive := range damaged(t) {
+	for part, archive := range damagedArchives(t) {
 		testutil.Bounded(t, len(archive), func() {
 			testutil.WantErrorWith(t, verify(t, bytes.NewReader(archive)), backup.ErrCorrupt, part)
 		})
 	}
-	_, err := NewReader(bytes.NewReader(patched(encoded(t), 32, 7, "\x02")))
+	_, err := NewReader(bytes.NewReader(patchHeader(encodeHeader(t), 32, 7, "\x02")))
 	testutil.WantError(t, err, model.ErrInvalid, "VMA version 2 is not supported")
 }
 
 func TestAnAbsurdTimeIsUnknown(t *testing.T) {
-	r := testutil.Value(NewReader(bytes.NewReader(patched(encoded(t), 32, 24, "\x7f"))))(t)
+	r := testutil.Value(NewReader(bytes.NewReader(patchHeader(encodeHeader(t), 32, 24, "\x7f"))))(t)
 	if !r.Time.IsZero() {
 		t.Errorf("got %v", r.Time)
 	}
 }
 
 func TestEveryTruncationIsDetectedAndAReadErrorIsNotBlamedOnTheArchive(t *testing.T) {
-	archive, broken := interleaved(t), errors.New("broken")
+	archive, broken := interleavedArchive(t), errors.New("broken")
 	for boundary := 0; boundary < len(archive); boundary += 512 {
 		for _, size := range []int{boundary, boundary + 1, boundary + 511} {
 			if err := verify(t, bytes.NewReader(archive[:size])); !errors.Is(err, backup.ErrCorrupt) {
@@ -291,7 +291,7 @@ func TestAscendingClustersNeedNoMemory(t *testing.T) {
 }
 
 func TestScatteredClustersNeedBoundedMemory(t *testing.T) {
-	archive := encoded(t, Device{"a", maxDeviceSize})
+	archive := encodeHeader(t, Device{"a", maxDeviceSize})
 	for page := 0; page <= maxPages; page += clustersPerExtent {
 		var clusters []cluster
 		for i := range clustersPerExtent {
@@ -307,8 +307,8 @@ func TestScatteredClustersNeedBoundedMemory(t *testing.T) {
 	}
 }
 
-// resealed corrects the checksums, which would otherwise keep the fuzzer from reaching the code behind them.
-func resealed(archive []byte) []byte {
+// fixChecksums corrects the checksums, which would otherwise keep the fuzzer from reaching the code behind them.
+func fixChecksums(archive []byte) []byte {
 	archive = slices.Clone(archive)
 	if len(archive) < blobsAt {
 		return archive
@@ -326,15 +326,15 @@ func resealed(archive []byte) []byte {
 }
 
 func FuzzReader(f *testing.F) {
-	f.Add(interleaved(f))
-	f.Add(encoded(f))
-	f.Add(slices.Concat(encoded(f, Device{"a", 3 * ClusterSize}),
+	f.Add(interleavedArchive(f))
+	f.Add(encodeHeader(f))
+	f.Add(slices.Concat(encodeHeader(f, Device{"a", 3 * ClusterSize}),
 		extent(cluster{1, 2, 0}, cluster{1, 0, 0}), extent(cluster{1, 1, 1})))
-	for _, archive := range damaged(f) {
+	for _, archive := range damagedArchives(f) {
 		f.Add(archive)
 	}
 	f.Fuzz(func(t *testing.T, archive []byte) {
-		for _, input := range [][]byte{archive, resealed(archive)} {
+		for _, input := range [][]byte{archive, fixChecksums(archive)} {
 			testutil.Bounded(t, len(input), func() {
 				err := verify(t, bytes.NewReader(input))
 				if err != nil && !errors.Is(err, backup.ErrCorrupt) && !errors.Is(err, model.ErrInvalid) {

@@ -62,7 +62,8 @@ dd if=part of=$loop bs=1M skip=1 seek=1 conv=fsync status=none
 
 const applianceUser = 1_100_000_099
 
-// processesOfAppliance returns the /proc directories of the appliance's living processes.
+// processesOfAppliance returns the /proc directories of the running processes of the appliance (libguestfs's helper
+// VM).
 func processesOfAppliance() []string {
 	all, _ := filepath.Glob("/proc/[0-9]*")
 	return slices.DeleteFunc(all, func(dir string) bool {
@@ -119,7 +120,7 @@ func TestBrowseAndDownloadFilesFromDiskBackup(t *testing.T) {
 	at, name := backUpFileSystems(t, data)
 	b := browse(t, at, name, backup.BrowseOptions{Cache: t.TempDir(), User: applianceUser, Emulate: true})
 
-	same(t, "the root", listed(t, b, "/"), []string{
+	wantEqual(t, "the root", listEntries(t, b, "/"), []string{
 		"lvm-my--vg-root vext4 0", "scsi0-part1 vext4 0", "scsi0-part2 vext4 0", "scsi0-part3 vntfs 0",
 		"scsi0-part4 vcrypto_LUKS 0", "scsi0-part5 vBitLocker 0", "scsi0-part6 v 0", "scsi0-part7 vext4 0",
 		"scsi0-part9 vxfs 0",
@@ -129,31 +130,31 @@ func TestBrowseAndDownloadFilesFromDiskBackup(t *testing.T) {
 		if !bytes.Equal(download(t, b, fs+"/data", backup.Plain), data) {
 			t.Errorf("the file on %s differs", fs)
 		}
-		if unzipped(t, download(t, b, fs, backup.Zip))[fs[1:]+"/data"] != string(data) {
+		if unzip(t, download(t, b, fs, backup.Zip))[fs[1:]+"/data"] != string(data) {
 			t.Errorf("the file in the zip archive of %s differs", fs)
 		}
 	}
-	same(t, "a file in the journal", string(download(t, b, "/scsi0-part2/journaled", backup.Plain)), "fresh")
+	wantEqual(t, "a file in the journal", string(download(t, b, "/scsi0-part2/journaled", backup.Plain)), "fresh")
 	wantDownloadError(t, b, "/scsi0-part4/data", model.ErrInvalid, "encrypted with LUKS")
 	wantDownloadError(t, b, "/scsi0-part5/data", model.ErrInvalid, "encrypted with BitLocker")
 	wantDownloadError(t, b, "/scsi0-part6/data", model.ErrInvalid, "no known file system")
 	wantDownloadError(t, b, "/scsi0-part7/data", model.ErrInvalid, "damaged or not supported")
 
 	const top, srv = "/scsi0-part1", "/scsi0-part1/srv"
-	same(t, "a directory", listed(t, b, srv),
+	wantEqual(t, "a directory", listEntries(t, b, srv),
 		[]string{"a b f 1", hostileName + " f 7", "link f 1", "pipe p 0", "symlink l 0"})
-	for i, line := range listed(t, b, top+"/many") {
-		same(t, "an entry", line, fmt.Sprintf("%0200d f %[1]d", i))
+	for i, line := range listEntries(t, b, top+"/many") {
+		wantEqual(t, "an entry", line, fmt.Sprintf("%0200d f %[1]d", i))
 	}
-	same(t, "an empty directory", listed(t, b, top+"/lost+found"), []string(nil))
-	same(t, "a hostile name", string(download(t, b, srv+"/"+hostileName, backup.Plain)), "hostile")
-	same(t, "a file in /dev", string(download(t, b, top+"/dev/sda", backup.Plain)), "no device")
-	same(t, "zip", unzipped(t, download(t, b, srv, backup.Zip)), map[string]string{
+	wantEqual(t, "an empty directory", listEntries(t, b, top+"/lost+found"), []string(nil))
+	wantEqual(t, "a hostile name", string(download(t, b, srv+"/"+hostileName, backup.Plain)), "hostile")
+	wantEqual(t, "a file in /dev", string(download(t, b, top+"/dev/sda", backup.Plain)), "no device")
+	wantEqual(t, "zip", unzip(t, download(t, b, srv, backup.Zip)), map[string]string{
 		"srv/": "", "srv/a b": "a", "srv/link": "a", "srv/" + hostileName: "hostile", "srv/symlink": "-> /dev",
 	})
-	same(t, "a pipe in tar", untarred(t, download(t, b, srv, backup.Tar))["srv/pipe"], "6 0  ")
-	same(t, "a file as tar", untarred(t, download(t, b, srv+"/link", backup.Tar)), map[string]string{"link": "0 33  a"})
-	same(t, "a link as tar", untarred(t, download(t, b, srv+"/symlink", backup.Tar))["symlink"], "2 0  /dev")
+	wantEqual(t, "a pipe in tar", untar(t, download(t, b, srv, backup.Tar))["srv/pipe"], "6 0  ")
+	wantEqual(t, "a file as tar", untar(t, download(t, b, srv+"/link", backup.Tar)), map[string]string{"link": "0 33  a"})
+	wantEqual(t, "a link as tar", untar(t, download(t, b, srv+"/symlink", backup.Tar))["symlink"], "2 0  /dev")
 	wantDownloadError(t, b, srv+"/pipe", model.ErrInvalid, "not a regular file")
 	wantDownloadError(t, b, srv+"/symlink/sda", model.ErrNotFound, top+"/dev/sda")
 	wantDownloadError(t, b, srv+"/missing\n"+hostileName, model.ErrNotFound, "does not exist")
@@ -165,7 +166,7 @@ func TestBrowseAndDownloadFilesFromDiskBackup(t *testing.T) {
 	r.Close()
 	testutil.WantErrorWith(t, b.Download(t.Context(), top+"/data", backup.Plain, w), io.ErrClosedPipe, "")
 	wantNoAppliance(t)
-	same(t, "a file after a restart", string(download(t, b, srv+"/link", backup.Plain)), "a")
+	wantEqual(t, "a file after a restart", string(download(t, b, srv+"/link", backup.Plain)), "a")
 	testutil.Must(t, b.Close())
 	wantNoAppliance(t)
 }

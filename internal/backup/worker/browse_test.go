@@ -70,8 +70,8 @@ func download(t *testing.T, b backup.Browser, name string, format backup.Packing
 	return out.Bytes()
 }
 
-// listed describes each entry of a directory as "NAME TYPE SIZE".
-func listed(t *testing.T, b backup.Browser, dir string) (all []string) {
+// listEntries describes each entry of a directory as "NAME TYPE SIZE".
+func listEntries(t *testing.T, b backup.Browser, dir string) (all []string) {
 	t.Helper()
 	for _, e := range testutil.Value(b.List(t.Context(), dir))(t) {
 		all = append(all, fmt.Sprintf("%s %s%s %d", e.Name, e.Type, e.FileSystem, e.Size))
@@ -79,8 +79,8 @@ func listed(t *testing.T, b backup.Browser, dir string) (all []string) {
 	return all
 }
 
-// unzipped returns the content of each member. That of a symbolic link is "-> TARGET".
-func unzipped(t *testing.T, data []byte) map[string]string {
+// unzip returns the content of each member. That of a symbolic link is "-> TARGET".
+func unzip(t *testing.T, data []byte) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	for _, f := range testutil.Value(zip.NewReader(bytes.NewReader(data), int64(len(data))))(t).File {
@@ -93,8 +93,8 @@ func unzipped(t *testing.T, data []byte) map[string]string {
 	return all
 }
 
-// untarred describes each member as "TYPE OWNER ATTRIBUTE CONTENT".
-func untarred(t *testing.T, data []byte) map[string]string {
+// untar describes each member as "TYPE OWNER ATTRIBUTE CONTENT".
+func untar(t *testing.T, data []byte) map[string]string {
 	t.Helper()
 	plain := testutil.Value(testutil.Value(zstd.NewReader(nil))(t).DecodeAll(data, nil))(t)
 	all := map[string]string{}
@@ -109,7 +109,7 @@ func untarred(t *testing.T, data []byte) map[string]string {
 	}
 }
 
-func same(t *testing.T, what string, got, want any) {
+func wantEqual(t *testing.T, what string, got, want any) {
 	t.Helper()
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("%s (-want +got):\n%.2000s", what, diff)
@@ -133,38 +133,38 @@ func TestBrowseAndDownloadFilesFromTarArchive(t *testing.T) {
 		member{tar.TypeReg, "./srv2", "beside"})
 	b := browse(t, backup.Location{Dump: dir}, archiveName, backup.BrowseOptions{})
 
-	same(t, "the root", listed(t, b, "/"), []string{"bin d 0", "srv d 0", "srv2 f 6"})
-	same(t, "a file", listed(t, b, "/srv2"), []string{". f 6"})
-	same(t, "a directory", listed(t, b, "/srv"),
+	wantEqual(t, "the root", listEntries(t, b, "/"), []string{"bin d 0", "srv d 0", "srv2 f 6"})
+	wantEqual(t, "a file", listEntries(t, b, "/srv2"), []string{". f 6"})
+	wantEqual(t, "a directory", listEntries(t, b, "/srv"),
 		[]string{`..\up f 6`, hostileName + " f 7", "ls f 7", "passwd l 0", "pipe p 0", "sh f 7", "twice f 5"})
 	for name, want := range map[string]string{hostileName: "hostile", "sh": "program", "twice": "newer"} {
-		same(t, name, string(download(t, b, "/srv/"+name, backup.Plain)), want)
+		wantEqual(t, name, string(download(t, b, "/srv/"+name, backup.Plain)), want)
 	}
-	same(t, "zip", unzipped(t, download(t, b, "/srv", backup.Zip)), map[string]string{
+	wantEqual(t, "zip", unzip(t, download(t, b, "/srv", backup.Zip)), map[string]string{
 		"srv/": "", "srv/.._up": "inside", "srv/" + hostileName: "hostile", "srv/ls": "program", "srv/sh": "program",
 		"srv/passwd": "-> /etc/passwd", "srv/twice": "newer",
 	})
-	same(t, "tar", untarred(t, download(t, b, "/srv", backup.Tar)), map[string]string{
+	wantEqual(t, "tar", untar(t, download(t, b, "/srv", backup.Tar)), map[string]string{
 		"srv/": "5 33  ", `srv/..\up`: "0 33 b inside", "srv/" + hostileName: "0 33 b hostile",
 		"srv/ls": "0 33 b program",
 		"srv/sh": "1 33 b srv/ls", "srv/passwd": "2 33  /etc/passwd", "srv/pipe": "6 33  ", "srv/twice": "0 33 b newer",
 	})
-	same(t, "members of the root", len(unzipped(t, download(t, b, "/", backup.Zip))), 9)
+	wantEqual(t, "members of the root", len(unzip(t, download(t, b, "/", backup.Zip))), 9)
 	wantDownloadError(t, b, "/srv/passwd", model.ErrInvalid, "not a regular file")
 	wantDownloadError(t, b, "/srv/passwd/x", model.ErrNotFound, "does not exist")
 
 	writeArchive(t, dir, member{tar.TypeReg, `\../\../up`, "inside"})
-	same(t, "zip", unzipped(t, download(t, b, "/", backup.Zip)), map[string]string{"_../_../up": "inside"})
+	wantEqual(t, "zip", unzip(t, download(t, b, "/", backup.Zip)), map[string]string{"_../_../up": "inside"})
 
 	large := strings.Repeat("0123456789abcdef", 1<<20+1)
 	writeArchive(t, dir, member{tar.TypeReg, "a", large}, member{tar.TypeLink, "b", "a"})
-	if got := unzipped(t, download(t, b, "/", backup.Zip)); len(got) != 2 || got["a"] != large || got["b"] != large {
+	if got := unzip(t, download(t, b, "/", backup.Zip)); len(got) != 2 || got["a"] != large || got["b"] != large {
 		t.Errorf("the replaced archive has %d members, or the copies of its large file differ", len(got))
 	}
 	r, w := io.Pipe()
 	r.Close()
 	testutil.WantErrorWith(t, b.Download(t.Context(), "/a", backup.Plain, w), io.ErrClosedPipe, "")
-	same(t, "after an interrupted download", listed(t, b, "/b"), []string{fmt.Sprint(". f ", len(large))})
+	wantEqual(t, "after an interrupted download", listEntries(t, b, "/b"), []string{fmt.Sprint(". f ", len(large))})
 
 	testutil.Must(t, os.RemoveAll(dir))
 	wantDownloadError(t, b, "/a", model.ErrNotFound, "does not exist")

@@ -95,7 +95,7 @@ func receiveSocket(control *net.UnixConn) (net.Conn, error) {
 	return unixConn(os.NewFile(uintptr(fds[0]), "call"))
 }
 
-// serveCall serves one call. If it cannot respond, the agent has cancelled the call.
+// serveCall serves one call. If it cannot respond, the agent (Sauh's per-node service) has cancelled the call.
 func serveCall(ctx context.Context, b backup.Browser, conn net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

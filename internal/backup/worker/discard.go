@@ -58,7 +58,7 @@ func (c *cursor) advance(offset int64) error {
 	return c.discarder.discard()
 }
 
-// finish makes the rest of the disk discardable, except for its last unit, which the agent reads to check that the
+// finish makes the rest of the disk discardable, except for its last unit, which the agent (Sauh's per-node service) reads to check that the
 // point-in-time view is still valid.
 func (c *cursor) finish() {
 	if c != nil {

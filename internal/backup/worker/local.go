@@ -1,6 +1,7 @@
 // Package worker implements backup.Engine. [Local] opens the target and the disks and moves the data. [Process] runs
-// each operation in a child process, which calls [Serve], so that compression, a repository's memory, a hostile
-// archive and a hung target do not affect the agent, which renews the node's lease.
+// each operation in a child process, which calls [Serve], so that compression, a repository's memory, a hostile archive
+// and a hung target do not affect the agent (Sauh's per-node service). A delayed agent would miss the renewal of the
+// lease that lets the node run HA-managed guests.
 //
 // Invariant: a worker does not continue without the process that started it.
 package worker
@@ -145,5 +146,5 @@ func (Local) Restore(ctx context.Context, at backup.Location, name string, r bac
 	})
 }
 
-// errNoTarget is a fault of the caller, not of the user.
+// errNoTarget indicates a bug in the caller, not a mistake of the user.
 var errNoTarget = model.Errorf(model.ErrInvalid, "the backup location names neither a directory nor a repository")

@@ -114,7 +114,7 @@ type message struct {
 	Outcome  *outcome  `json:",omitempty"`
 }
 
-// report repeats, in the agent, the call that made the worker send m.
+// report repeats, in the agent (Sauh's per-node service), the call that made the worker send m.
 func (m message) report(ctx context.Context) {
 	switch {
 	case m.Phase != "":

@@ -26,7 +26,7 @@ const (
 // Serve is the worker process: it runs the operation that a [Process] sends, and returns when that has ended. After
 // in is closed it waits only briefly for the operation to clean up, so the caller must then exit.
 func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
-	signal.Ignore(syscall.SIGPIPE) // without the agent, the operation still removes its temporary files
+	signal.Ignore(syscall.SIGPIPE) // without the Sauh node agent, the operation still removes its temporary files
 	debug.SetMemoryLimit(softMemoryLimit)
 	var r request
 	input := json.NewDecoder(in)
@@ -97,8 +97,9 @@ func (r *request) run(ctx context.Context) (o outcome) {
 type reporter struct {
 	mu  sync.Mutex
 	out *json.Encoder
-	// lastProgress and lastAdvanced are when the last messages with Progress and with Advanced were sent.
-	lastProgress, lastAdvanced time.Time
+	// lastProgress and lastStallReset are when the last messages with Progress and with Advanced, which resets the
+	// stall timeout, were sent.
+	lastProgress, lastStallReset time.Time
 }
 
 func (r *reporter) send(m message) error {
@@ -113,10 +114,10 @@ func (r *reporter) send(m message) error {
 		}
 		r.lastProgress = now
 	case m.Advanced:
-		if now.Sub(r.lastAdvanced) < reportEvery {
+		if now.Sub(r.lastStallReset) < reportEvery {
 			return nil
 		}
-		r.lastAdvanced = now
+		r.lastStallReset = now
 	}
 	return r.out.Encode(m)
 }

@@ -132,12 +132,12 @@ func TestHungOrDeadWorkerFailsOperation(t *testing.T) {
 func TestWorkerReportsPhasesAndResetsStallTimeout(t *testing.T) {
 	e := worker.Process{Command: []string{"/proc/self/exe", serveArgument}}
 	var phases []string
-	advances := 0
+	stallResets := 0
 	ctx := storage.WithPhases(t.Context(), func(phase string) { phases = append(phases, phase) })
-	ctx = storage.WithStallResetHook(ctx, func() { advances++ })
+	ctx = storage.WithStallResetHook(ctx, func() { stallResets++ })
 	err := e.Delete(ctx, backup.Location{Dump: t.TempDir()}, "backup/none.vma")
-	// The phase counts as one advance in the agent, so the second has come from the worker.
-	if !errors.Is(err, model.ErrNotFound) || len(phases) != 1 || phases[0] != model.PhaseDelete || advances < 2 {
-		t.Errorf("got phases %v, %d advances and %v; want the deletion's phase and its advance", phases, advances, err)
+	// The phase resets the stall timeout once in this process, so the second reset has come from the worker.
+	if !errors.Is(err, model.ErrNotFound) || len(phases) != 1 || phases[0] != model.PhaseDelete || stallResets < 2 {
+		t.Errorf("got phases %v, %d advances and %v; want the deletion's phase and its advance", phases, stallResets, err)
 	}
 }

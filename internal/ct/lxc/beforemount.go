@@ -16,8 +16,8 @@ type Daemon interface {
 
 type beforeMountKey struct{}
 
-// WithBeforeMount returns a context with which [Start] calls f when the daemon has opened the volumes, and nothing has
-// written to them yet. An error of f ends the start. The Daemon is usable until the container exits.
+// WithBeforeMount returns a context with which [Start] calls f when qemu-storage-daemon has opened the volumes, and
+// nothing has written to them yet. An error of f aborts the start. The Daemon is usable until the container exits.
 func WithBeforeMount(ctx context.Context, f func(context.Context, Daemon) error) context.Context {
 	return context.WithValue(ctx, beforeMountKey{}, f)
 }

@@ -37,8 +37,8 @@ type Limits struct {
 	CPUUnits int64 `json:"cpu_units,omitempty"`
 }
 
-// createCgroups creates the children of group, but never group itself: the guard, which enforces the node's lease,
-// removes it to forbid the start.
+// createCgroups creates the children of group, but never group itself: the guard (the node's self-fencing daemon)
+// removes it to forbid the start of an HA-managed container.
 func createCgroups(id model.VMID, group sys.Cgroup) error {
 	for _, name := range []string{sys.DiskCgroup, startCgroup, payloadCgroup} {
 		err := os.Mkdir(string(group.Child(name)), 0o755)

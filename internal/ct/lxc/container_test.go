@@ -124,7 +124,7 @@ func awaitOutput(t *testing.T, p *Process, script, want string) {
 func readVolume(t *testing.T, m Mount, name string) (text []byte) {
 	t.Helper()
 	testutil.Must(t, WithVolume(t.Context(), t.TempDir(), m.Image, VolumeOptions{}, func(root *os.File) (err error) {
-		text, err = os.ReadFile(in(root, name))
+		text, err = os.ReadFile(pathIn(root, name))
 		return err
 	}))
 	return text
@@ -395,7 +395,7 @@ func TestFailedStartReportsWhyAndLeavesNothing(t *testing.T) {
 	outside := t.TempDir()
 	testutil.Must(t,
 		WithVolume(t.Context(), t.TempDir(), base.Mounts[0].Image, VolumeOptions{}, func(root *os.File) error {
-			return os.Symlink(outside, in(root, "link"))
+			return os.Symlink(outside, pathIn(root, "link"))
 		}))
 	for want, change := range map[string]func(*Spec){
 		`Failed to exec "/missing"`: func(s *Spec) { s.Entrypoint = []string{"/missing"} },

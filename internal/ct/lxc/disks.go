@@ -39,7 +39,8 @@ func dial(ctx context.Context, s Spec) (*qmp.Conn, error) {
 // with the container's other runtime files.
 func (p *Process) SocketDir() string { return p.state.Spec.path(socketDir) }
 
-// NBDSocket is where the daemon serves the volumes to the volume server, to backups and to replication.
+// NBDSocket is where the storage daemon serves the volumes to the volume server (the process that backs the loop
+// devices), to backups and to replication.
 func (p *Process) NBDSocket() string { return p.state.Spec.nbdSocket() }
 
 // QMP returns the connection to the storage daemon, which belongs to p. [Mount.Node] names a volume's block node.
@@ -219,7 +220,7 @@ func (p *Process) ThawFilesystems(ctx context.Context) error {
 	}
 }
 
-// thawAbandoned thaws the file systems that the agent left frozen before its restart, in case the freezer's child
+// thawAbandoned thaws the file systems that the agent (Sauh's per-node service) left frozen before its restart, in case the freezer's child
 // process was killed with it.
 func (p *Process) thawAbandoned(ctx context.Context) {
 	done := make(chan struct{})

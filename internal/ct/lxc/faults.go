@@ -13,7 +13,8 @@ import (
 // Fault is a problem of a volume of a running container.
 type Fault struct {
 	Mount Mount
-	// Held is the storage failure for which the volume server is holding back the volume's requests, or nil.
+	// Held is the storage failure for which the volume server (the process that backs the loop device) keeps retrying
+	// the volume's requests, or nil.
 	Held *volumeserver.Failure
 	// ReadOnly means that the kernel has made the file system read-only after an error, until the next start.
 	ReadOnly bool

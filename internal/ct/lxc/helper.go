@@ -36,7 +36,7 @@ func init() { //nolint:gochecknoinits // see above
 }
 
 // runHelper runs the reboot hook or the mknod server for the container whose runtime directory is dir. It does not
-// depend on the agent.
+// depend on the agent (Sauh's per-node service).
 func runHelper(job, dir string, args []string) error {
 	var st state
 	text, err := os.ReadFile(filepath.Join(dir, stateFile))

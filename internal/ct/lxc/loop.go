@@ -52,7 +52,7 @@ func (e export) attached() bool {
 		return false
 	}
 	name, err := os.ReadFile(filepath.Join("/sys/block", filepath.Base(e.Loop), "loop/backing_file"))
-	// The path is "/" once the daemon's mount namespace is gone; the device then serves nothing.
+	// The path is "/" once the storage daemon's mount namespace is gone; the device then serves nothing.
 	return err == nil && strings.Contains(string(name), filepath.Base(e.File))
 }
 

@@ -21,8 +21,8 @@ type Maintenance struct {
 	Dir string
 	// Running is nil for a stopped container.
 	Running *Process
-	// Cgroup, if set, holds the storage daemons that serve a stopped container's volumes, so that the guard can stop
-	// them when the node's lease expires.
+	// Cgroup, if set, holds the storage daemons that serve a stopped container's volumes, so that the guard (the node's
+	// self-fencing daemon) can stop them when the node loses its HA lease.
 	Cgroup sys.Cgroup
 }
 
@@ -106,7 +106,7 @@ func (v Maintenance) Space(ctx context.Context, m Mount) (fs sys.FileSystem, err
 // that of qemu.Disk.CheckDiscards or errors.ErrUnsupported.
 func (v Maintenance) Trim(ctx context.Context, m Mount) (trimmed int64, err error) {
 	const fiTrim = 0xc0185879
-	const step = 1 << 30 // the call cannot be canceled
+	const step = 1 << 30 // bytes per ioctl, which cannot be canceled
 	if err := v.checkDiscards(ctx, m); err != nil {
 		return 0, err
 	}

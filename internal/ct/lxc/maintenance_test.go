@@ -60,8 +60,8 @@ func TestAStoppedContainerIsMountedOnTheNode(t *testing.T) {
 		t.Errorf("the directory remains: %v", err)
 	}
 	testutil.Must(t, WithVolume(t.Context(), v.Dir, s.Mounts[1].Image, VolumeOptions{}, func(root *os.File) error {
-		text, err := os.ReadFile(in(root, "file"))
-		if uid := statOf(t, in(root, "file")).Uid; string(text) != "kept" || uid != 33 {
+		text, err := os.ReadFile(pathIn(root, "file"))
+		if uid := statOf(t, pathIn(root, "file")).Uid; string(text) != "kept" || uid != 33 {
 			t.Errorf("the volume has %q of user %d", text, uid)
 		}
 		return err
@@ -87,8 +87,8 @@ func TestKillingCgroupEndsMountWithoutFlushingCache(t *testing.T) {
 	}
 }
 
-// allocated is the space that a volume takes on its storage.
-func allocated(t *testing.T, m Mount) int64 { return statOf(t, m.Image.Path).Blocks * 512 }
+// allocatedBytes is the space that a volume takes on its storage.
+func allocatedBytes(t *testing.T, m Mount) int64 { return statOf(t, m.Image.Path).Blocks * 512 }
 
 func TestARunningContainerIsMountedTrimmedAndMeasured(t *testing.T) {
 	const size = 8 << 20
@@ -96,10 +96,10 @@ func TestARunningContainerIsMountedTrimmedAndMeasured(t *testing.T) {
 	p := start(t, s)
 	n, v := nodeMountOf(t, s), Maintenance{Dir: t.TempDir(), Running: p}
 	wantOutput(t, p, "busybox dd if=/dev/urandom of=/big bs=1M count=8 conv=fsync", "")
-	full, before := testutil.Value(v.Space(t.Context(), s.Mounts[0]))(t), allocated(t, s.Mounts[0])
+	full, before := testutil.Value(v.Space(t.Context(), s.Mounts[0]))(t), allocatedBytes(t, s.Mounts[0])
 	wantOutput(t, p, "busybox rm /big", "")
 	trimmed := testutil.Value(v.Trim(t.Context(), s.Mounts[0]))(t)
-	freed, now := before-allocated(t, s.Mounts[0]), testutil.Value(v.Space(t.Context(), s.Mounts[0]))(t)
+	freed, now := before-allocatedBytes(t, s.Mounts[0]), testutil.Value(v.Space(t.Context(), s.Mounts[0]))(t)
 	if trimmed < size || freed < size/2 || now.Free-full.Free < size/2 {
 		t.Errorf("trimmed %d, freed %d on the storage and %d in the volume", trimmed, freed, now.Free-full.Free)
 	}

@@ -35,7 +35,7 @@ func (m IDMap) diskMap(own []pveconf.DiskIDs, shifted bool) IDMap {
 	return append(mapped, rest...)
 }
 
-// without cuts a range out of the map. side returns the first ID of a range on the side that is compared.
+// without removes a range from the map. side returns the first ID of a range on the side that is compared.
 func (m IDMap) without(cut IDRange, side func(IDRange) int) (out IDMap) {
 	for _, r := range m {
 		from, to := side(cut)-side(r), side(cut)+cut.Count-side(r)

@@ -71,8 +71,8 @@ func (p *Process) SetNIC(n NIC) error {
 	return p.recordSpec(func(s *Spec) { s.NICs = append(withoutNIC(s.NICs, n.Key), n) })
 }
 
-// SetLease replaces the IPv4 addresses of a NIC of the running container, as its DHCP client would. gateway may be the
-// zero value.
+// SetLease applies a DHCP lease: it replaces the IPv4 addresses of a NIC of the running container, as its DHCP client
+// would. gateway may be the zero value.
 func (p *Process) SetLease(key string, address netip.Prefix, gateway netip.Addr) error {
 	ns, err := p.NetworkNamespace()
 	if err != nil {

@@ -98,7 +98,7 @@ func TestOptionsOfAnUnprivilegedApplication(t *testing.T) {
 	s.Mounts[1].KeepAttrs = true
 	testutil.Must(t,
 		WithVolume(t.Context(), t.TempDir(), s.Mounts[0].Image, VolumeOptions{}, func(root *os.File) error {
-			return errors.Join(os.Chown(in(root, "home"), 33, 44), os.Chmod(in(root, "home"), 0o750))
+			return errors.Join(os.Chown(pathIn(root, "home"), 33, 44), os.Chmod(pathIn(root, "home"), 0o750))
 		}))
 	testutil.Must(t, exec.Command("debugfs", "-w", "-R", "mknod control c 10 237", s.Mounts[1].Image.Path).Run())
 	const script = `(cd /home; umask 027; mknod z c 1 5; mknod /n c 1 3; stat -c '%u %a %t:%T' z /n; head -c 2 z | wc -c

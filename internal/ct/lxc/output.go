@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// earlyExit is how long a start watches an application, so that it can report one that fails immediately.
+// earlyExit is how long a start watches an application (a container with an entry point instead of an init system), so
+// that it can report one that fails immediately.
 const earlyExit = 250 * time.Millisecond
 
 // outputFile has the console output of an application. It is outside the container's directory, so it outlasts the

@@ -22,7 +22,8 @@ import (
 )
 
 // Process is a running container: LXC's monitor, the container's own processes, qemu-storage-daemon ("the daemon") and
-// the volume server. It is safe for concurrent use. A reboot from inside replaces only the container's own processes.
+// the volume server, which presents the daemon's NBD exports as files for loop devices. It is safe for concurrent use.
+// A reboot from inside replaces only the container's own processes.
 type Process struct {
 	// state does not change; spec and added have the changes since the start.
 	state           state
@@ -360,7 +361,7 @@ func (p *Process) payload() sys.Cgroup { return p.state.Cgroup.Child(payloadCgro
 // BeginPause is Pause without the wait. A process that waits for I/O is frozen before it learns the result.
 func (p *Process) BeginPause() error { return p.payload().Freeze() }
 
-// Pause freezes the container's processes. It is independent of the guard's freeze.
+// Pause freezes the container's processes. It is independent of a freeze by the guard (the node's self-fencing daemon).
 func (p *Process) Pause(ctx context.Context) error {
 	if err := p.BeginPause(); err != nil {
 		return err
@@ -380,7 +381,7 @@ func (p *Process) Resume() error { return p.payload().Thaw() }
 // Paused reports whether Pause is in effect.
 func (p *Process) Paused() bool { return readCgroup(p.payload(), "cgroup.freeze") == "1" }
 
-// Frozen reports whether the guard has frozen the whole cgroup, as it does when the node's lease expires.
+// Frozen reports whether the guard has frozen the whole cgroup, as it does when the node loses its HA lease.
 func (p *Process) Frozen() bool { return readCgroup(p.state.Cgroup, "cgroup.freeze") == "1" }
 
 // SetLimits changes the container's limits, and returns the names of those for which the node has no controller.

@@ -29,8 +29,8 @@ func (s Spec) export(m Mount) export {
 	return e
 }
 
-// name returns the NBD export name. It is unique, so that a write that the volume server has held back never reaches
-// another volume with the same key.
+// name returns the NBD export name. It is unique, so that a write that the volume server (the process that backs the
+// loop devices) is still retrying never reaches another volume with the same key.
 func (e export) name() string { return filepath.Base(e.File) }
 
 func (s Spec) serverVolume(e export) volumeserver.Volume {
@@ -39,7 +39,7 @@ func (s Spec) serverVolume(e export) volumeserver.Volume {
 	}
 }
 
-// serve adds the NBD export of a volume to the daemon. It is idempotent.
+// serve adds the NBD export of a volume to the storage daemon. It is idempotent.
 func (s Spec) serve(ctx context.Context, conn *qmp.Conn, e export) error {
 	return block.Of(conn).Serve(ctx, s.nbdSocket(),
 		block.Export{ID: e.name(), Name: e.name(), Node: nodeName(e.Key), Writable: !e.ReadOnly})
@@ -57,8 +57,8 @@ func (s Spec) addToServer(ctx context.Context, conn *qmp.Conn, e export) error {
 	return nil
 }
 
-// startServer starts the volume server in the storage daemon's cgroup, so that the guard freezes both when the node's
-// lease expires.
+// startServer starts the volume server in the storage daemon's cgroup, so that the guard (the node's self-fencing
+// daemon) freezes both when the node loses its HA lease.
 func (l *launch) startServer(ctx context.Context) error {
 	s := l.Spec
 	listener, err := listen(s.serverSocket())

@@ -61,7 +61,7 @@ func TestAVolumeHasManyRequestsInFlight(t *testing.T) {
 	}
 }
 
-// Each writer owns a part of a file. The volume grows meanwhile, which replaces all connections to the daemon.
+// Each writer owns a part of a file. The volume grows meanwhile, which replaces all connections to the storage daemon.
 func TestParallelWritesSurviveErrorsAndReconnects(t *testing.T) {
 	const writers, part = 16, 1 << 20
 	s := newSpec(t)
@@ -140,7 +140,7 @@ func TestAContainerWaitsWhileItsStorageFails(t *testing.T) {
 
 	store.failWith("write", unix.ENOSPC)
 	testutil.WantErrorWith(t, p.WithRoot(func(root *os.File) error {
-		return errors.Join(os.WriteFile(in(root, "lost"), []byte("lost"), 0o600), root.Sync())
+		return errors.Join(os.WriteFile(pathIn(root, "lost"), []byte("lost"), 0o600), root.Sync())
 	}), storage.ErrNoSpace, "its storage is full")
 	testutil.Must(t, errors.Join(p.Stop(t.Context(), hangTimeout/600), p.Cleanup()))
 	_, err := tryStart(t, s)

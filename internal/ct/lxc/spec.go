@@ -15,7 +15,7 @@ import (
 )
 
 // Spec is everything that a container starts with, resolved for this node. It is stored as JSON, so that a restarted
-// agent can adopt the container.
+// agent (Sauh's per-node service) can adopt the container.
 type Spec struct {
 	VMID model.VMID `json:"vmid"`
 	// RunDir holds one directory per container. All users must be able to traverse it and its parents.
@@ -258,7 +258,7 @@ const (
 	logFile     = "lxc.log"
 	pidFile     = "monitor.pid"
 	socketDir   = "disk"    // accessible only to root
-	exportDir   = "exports" // a tmpfs in the daemon's mount namespace
+	exportDir   = "exports" // a tmpfs in the storage daemon's mount namespace
 	mountDir    = "mnt"     // a tmpfs in the monitor's mount namespace
 )
 

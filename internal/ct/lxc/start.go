@@ -38,7 +38,7 @@ type StartOptions struct {
 // Start runs a container, which outlives this process. cgroupDir must exist and belong only to this guest; it is never
 // created here. The NICs must exist. When Start returns, the container's init has been executed.
 //
-// Errors: model.ErrBusy (which is storage.ErrInUse) if the container is running or a volume is in use, storage.ErrAway,
+// Errors: model.ErrBusy (which is storage.ErrInUse) if the container is running or a volume is in use, storage.ErrUnreachable,
 // model.ErrInvalid, model.ErrNotFound and model.ErrUnavailable. After an error, only cgroupDir and an application's
 // output are left.
 func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Process, error) {
@@ -126,7 +126,7 @@ func (l *launch) run(ctx context.Context) (_ *Process, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := l.write(); err != nil { // so that a restarted agent finds an interrupted start
+	if err := l.write(); err != nil { // so that a restarted Sauh node agent finds an interrupted start
 		return nil, err
 	}
 	if err := createCgroups(s.VMID, l.Cgroup); err != nil {

@@ -17,7 +17,7 @@ import (
 // killTimeout bounds the wait for killed processes, which may be blocked on their storage.
 const killTimeout = 10 * time.Second
 
-// state is what a restarted agent needs to adopt the container. Monitor is zero until the start is complete.
+// state is what a restarted agent (Sauh's per-node service) needs to adopt the container. Monitor is zero until the start is complete.
 type state struct {
 	Spec    Spec            `json:"spec"`
 	BootID  string          `json:"boot_id"`
@@ -25,7 +25,7 @@ type state struct {
 	Started time.Time       `json:"started"`
 	Daemon  processIdentity `json:"daemon"`
 	Monitor processIdentity `json:"monitor"`
-	// Server is the volume server.
+	// Server is the volume server, the process that backs the loop devices.
 	Server  processIdentity `json:"server,omitzero"`
 	Exports []export        `json:"exports"`
 }
@@ -172,7 +172,7 @@ func (st state) finish(ctx context.Context) {
 	_ = daemon.DiscardUnsentOnExit(st.Daemon.PID) // the caller kills it if it still runs
 }
 
-// unmount kills everything but the daemon, and waits until the volumes are unmounted.
+// unmount kills everything but the storage daemon, and waits until the volumes are unmounted.
 func (st state) unmount(ctx context.Context) error {
 	for _, name := range []string{startCgroup, monitorCgroup, payloadCgroup} {
 		if err := st.Cgroup.Child(name).Kill(); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -37,7 +37,7 @@ type VolumeOptions struct {
 // dir is a directory for runtime files. It is created if necessary and may be shared.
 //
 // If the result is nil, all writes have reached the storage. No mount, loop device or process remains, even if this
-// process is killed. When ctx ends, further I/O fails. Errors: storage.ErrInUse, storage.ErrNoSpace, storage.ErrAway,
+// process is killed. When ctx ends, further I/O fails. Errors: storage.ErrInUse, storage.ErrNoSpace, storage.ErrUnreachable,
 // model.ErrNotFound, and model.ErrInvalid if the image has no usable file system.
 func WithVolume(ctx context.Context, dir string, img Image, o VolumeOptions, f func(root *os.File) error) error {
 	return withMount(ctx, volumeExport(dir, "volume", img, o.ReadOnly), o.Format, func(_, root *os.File) error {
@@ -141,8 +141,8 @@ func withDevice(ctx context.Context, e export, f func(export, *os.File) error) e
 	return withDeviceIn(ctx, e, confinement{}, f)
 }
 
-// confinement is for a storage daemon that the guard may freeze or kill when the node's lease expires. Both fields are
-// optional.
+// confinement is for a storage daemon that the guard (the node's self-fencing daemon) may freeze or kill when the node
+// loses its HA lease. Both fields are optional.
 type confinement struct {
 	// cgroup is entered before the daemon's first instruction. It is never created here.
 	cgroup sys.Cgroup

@@ -43,7 +43,7 @@ func newImage(t *testing.T, dir string, format storage.Format, size string) Imag
 	return img
 }
 
-func in(root *os.File, name string) string {
+func pathIn(root *os.File, name string) string {
 	return fmt.Sprintf("/proc/self/fd/%d/%s", root.Fd(), name)
 }
 
@@ -62,20 +62,20 @@ func testVolume(t *testing.T, format storage.Format) {
 	testutil.Must(t, WithVolume(t.Context(), dir, img, VolumeOptions{Format: true}, func(root *os.File) error {
 		testutil.WantErrorWith(t, Check(t.Context(), dir, img), storage.ErrInUse, "in use by another process")
 		testutil.WantErrorWith(t, Grow(t.Context(), dir, img), storage.ErrInUse, "in use by another process")
-		return os.WriteFile(in(root, "data"), data, 0o600)
+		return os.WriteFile(pathIn(root, "data"), data, 0o600)
 	}))
 	testutil.Must(t, exec.Command("qemu-img", "resize", "-q", "-f", string(format), img.Path, "256M").Run())
 	testutil.Must(t, Grow(t.Context(), dir, img))
 	testutil.Must(t, Check(t.Context(), dir, img))
 	testutil.Must(t, WithVolume(t.Context(), dir, img, VolumeOptions{ReadOnly: true}, func(root *os.File) error {
-		if got := testutil.Value(os.ReadFile(in(root, "data")))(t); !bytes.Equal(got, data) {
+		if got := testutil.Value(os.ReadFile(pathIn(root, "data")))(t); !bytes.Equal(got, data) {
 			t.Error("the data has changed")
 		}
 		var fs unix.Statfs_t
 		if testutil.Must(t, unix.Fstatfs(int(root.Fd()), &fs)); int64(fs.Blocks)*fs.Bsize < 200<<20 {
 			t.Errorf("the file system has %d blocks, want more than 200 MiB", fs.Blocks)
 		}
-		if err := os.WriteFile(in(root, "new"), nil, 0o600); !errors.Is(err, unix.EROFS) {
+		if err := os.WriteFile(pathIn(root, "new"), nil, 0o600); !errors.Is(err, unix.EROFS) {
 			t.Errorf("write to a read-only volume: %v", err)
 		}
 		return nil
@@ -99,7 +99,7 @@ func TestAFullStorageIsReported(t *testing.T) {
 	t.Cleanup(func() { testutil.Must(t, unix.Unmount(dir, unix.MNT_DETACH)) })
 	img := newImage(t, dir, storage.Raw, "64M")
 	err := WithVolume(t.Context(), t.TempDir(), img, VolumeOptions{Format: true}, func(root *os.File) error {
-		return os.WriteFile(in(root, "data"), []byte(strings.Repeat("x", 16<<20)), 0o600)
+		return os.WriteFile(pathIn(root, "data"), []byte(strings.Repeat("x", 16<<20)), 0o600)
 	})
 	testutil.WantErrorWith(t, err, storage.ErrNoSpace, "storage is full")
 }
@@ -109,7 +109,7 @@ func holdVolume(path string) {
 		func(root *os.File) error {
 			var st unix.Stat_t
 			unix.Fstat(int(root.Fd()), &st)
-			os.WriteFile(in(root, "dirty"), make([]byte, 1<<20), 0o600)
+			os.WriteFile(pathIn(root, "dirty"), make([]byte, 1<<20), 0o600)
 			fmt.Println(unix.Minor(st.Dev))
 			_, err := io.ReadAll(os.Stdin)
 			return err
@@ -165,7 +165,7 @@ func TestNewVolumeStoresLargeXattrsAndReportsOversizedOnes(t *testing.T) {
 		var log strings.Builder
 		o := template.Options{IgnoreErrors: true, Log: func(f string, args ...any) { fmt.Fprintf(&log, f, args...) }}
 		err = template.Extract(t.Context(), archiveOf(tooMany, "v"), root, o)
-		info := testutil.Value(os.Stat(in(root, "file")))(t)
+		info := testutil.Value(os.Stat(pathIn(root, "file")))(t)
 		if err != nil || !strings.Contains(log.String(), "user.") || !info.ModTime().Equal(modified) {
 			t.Errorf("ignoring errors: %v, time %v, log %q", err, info.ModTime(), &log)
 		}
@@ -174,7 +174,7 @@ func TestNewVolumeStoresLargeXattrsAndReportsOversizedOnes(t *testing.T) {
 	testutil.Must(t, Check(t.Context(), dir, img))
 	testutil.Must(t, WithVolume(t.Context(), dir, img, VolumeOptions{ReadOnly: true}, func(root *os.File) error {
 		value := make([]byte, len(large))
-		_, err := unix.Getxattr(in(root, "file"), "user.002", value)
+		_, err := unix.Getxattr(pathIn(root, "file"), "user.002", value)
 		if string(value) != large {
 			t.Error("the attribute has changed")
 		}

@@ -54,7 +54,7 @@ func TestViewTreeIsReadOnlyWithUnshiftedOwners(t *testing.T) {
 		t.Error("the view has changed the image")
 	}
 	testutil.Must(t, WithVolume(t.Context(), dir, volumes[1].Image, VolumeOptions{}, func(root *os.File) error {
-		_, err := os.Stat(in(root, "b"))
+		_, err := os.Stat(pathIn(root, "b"))
 		return err
 	}))
 }
@@ -83,7 +83,7 @@ func TestPrepareHookWritesToVolumeMountedAtEtc(t *testing.T) {
 	testutil.Must(t, guestCgroup(s).Create())
 	t.Cleanup(func() { testutil.Must(t, guestCgroup(s).Remove()) })
 	write := func(root *os.File, _ *Spec) error {
-		return os.WriteFile(in(root, "etc/hostname"), []byte("prepared"), 0o644)
+		return os.WriteFile(pathIn(root, "etc/hostname"), []byte("prepared"), 0o644)
 	}
 	p, err := Start(t.Context(), s, string(guestCgroup(s)), StartOptions{Logf: t.Logf, Prepare: write})
 	testutil.Must(t, err)

@@ -69,7 +69,8 @@ func zeroDuringFirstWrite(t *testing.T, store *faultyStorage, loop string, modes
 		close(release)
 		t.Fatalf("the write did not reach the storage: %v", err)
 	}
-	// A correct zero write waits for the held one, which nothing shows. The delay only lets a wrong one overtake.
+	// A correct zero write waits for the blocked write, which the test cannot observe. The delay only gives an
+	// incorrect one time to overtake it.
 	time.AfterFunc(300*time.Millisecond, func() { close(release) })
 	var zeroed error
 	for _, mode := range modes {

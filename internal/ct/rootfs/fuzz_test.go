@@ -35,7 +35,7 @@ func FuzzConfigure(f *testing.F) {
 			return // newContainer would create a link
 		}
 		c := newContainer(t, systems[int(system)%len(systems)].with(files{names[int(name)%len(names)]: text}))
-		s := Settings{Hostname: "web.example", NICs: []NIC{eth0, routed}, TTYs: 2, Console: true}
+		s := Settings{Hostname: "web.example", NICs: []NIC{eth0, routedNIC}, TTYs: 2, Console: true}
 		if c.try(s) != nil {
 			return
 		}

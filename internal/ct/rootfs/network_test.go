@@ -38,14 +38,14 @@ var (
 	gentoo  = files{"etc/gentoo-release": "", "sbin/init": "", "sbin/agetty": "", "etc/init.d/net.lo": ""}
 	nixos   = files{"nix/store/x-bash/bin/bash": "", "sbin/init": "#!/nix/store/x-bash/bin/bash\n"}
 
-	// routed has gateways outside its subnets.
-	routed = NIC{
+	// routedNIC has gateways outside its subnets.
+	routedNIC = NIC{
 		Name: "eth1", IP: "192.0.2.10/32", Gateway: "192.0.2.1", IP6: "2001:db8::10/128", Gateway6: "2001:db8::1",
 	}
 )
 
-// notes configures the container and returns what it has logged.
-func (c container) notes(s Settings) string {
+// configureLog configures the container and returns what that has logged.
+func (c container) configureLog(s Settings) string {
 	var log strings.Builder
 	s.Logf = func(format string, args ...any) { fmt.Fprintf(&log, format+"\n", args...) }
 	testutil.Must(c.t, c.try(s))
@@ -102,7 +102,7 @@ func TestTheRedHatFamilyGetsIfcfgFiles(t *testing.T) {
 		}))
 		c.configure(Settings{
 			OSType: Ubuntu, Hostname: "web.a.test", SearchDomains: []string{"a.test", "b.test"},
-			NICs: []NIC{eth0, routed, {Name: "eth2", IP: "dhcp", IP6: "dhcp"}},
+			NICs: []NIC{eth0, routedNIC, {Name: "eth2", IP: "dhcp", IP6: "dhcp"}},
 		})
 		c.want(files{
 			dir + "ifcfg-eth0": "ZONE=dmz\n<\nDEVICE=eth0\nONBOOT=yes\nBOOTPROTO=none\nIPADDR=192.0.2.10\n" +
@@ -153,7 +153,7 @@ func TestNetworkManagerWithoutIfcfgGetsKeyfiles(t *testing.T) {
 func TestOpenSUSEGetsWickedFiles(t *testing.T) {
 	dir := suseDir[1:]
 	c := newContainer(t, leap.with(files{dir + "ifcfg-eth1": "STARTMODE='auto'\nBOOTPROTO='dhcp'\nMTU=1400\n"}))
-	c.configure(Settings{NICs: []NIC{{Name: "eth0", IP: "dhcp", IP6: "auto"}, routed}})
+	c.configure(Settings{NICs: []NIC{{Name: "eth0", IP: "dhcp", IP6: "auto"}, routedNIC}})
 	c.want(files{
 		dir + "ifcfg-eth0": "<\nSTARTMODE=auto\nBOOTPROTO=dhcp4\n>\n",
 		dir + "ifcfg-eth1": "MTU=1400\n<\nSTARTMODE=auto\nBOOTPROTO=static\nIPADDR_1=192.0.2.10/32\n" +
@@ -173,7 +173,7 @@ func TestGentooGetsNetifrcVariablesAndLoginPrompts(t *testing.T) {
 		netifrcFile[1:]: own, "etc/conf.d/hostname": "hostname=\"localhost\"\n",
 		"etc/inittab": "pf::powerfail:/sbin/halt\n",
 	}))
-	c.configure(Settings{Hostname: "web.a.test", TTYs: 1, NICs: []NIC{eth0, routed, {Name: "lan-2", IP6: "auto"}}})
+	c.configure(Settings{Hostname: "web.a.test", TTYs: 1, NICs: []NIC{eth0, routedNIC, {Name: "lan-2", IP6: "auto"}}})
 	c.want(files{
 		"etc/conf.d/hostname": "<\nhostname=\"web\"\n>\n", "etc/init.d/net.eth1": "-> net.lo",
 		service + "eth1": "-> /etc/init.d/net.eth1",
@@ -198,7 +198,7 @@ func TestNixOSGetsAnAddressAndKeepsItsStore(t *testing.T) {
 		"etc/systemd/system": "-> /" + units, units + networkdUnit: "",
 		"usr/lib/systemd/system/container-getty@.service": "",
 	}))
-	notes := c.notes(Settings{Timezone: "host", TTYs: 2, NICs: []NIC{eth0}})
+	notes := c.configureLog(Settings{Timezone: "host", TTYs: 2, NICs: []NIC{eth0}})
 	if !strings.Contains(notes, "time.timeZone") {
 		t.Errorf("the notes are %q", notes)
 	}
@@ -258,11 +258,11 @@ func TestAnAddressWithoutEffectIsReported(t *testing.T) {
 			networkdDir + "eth0.network.d/a.conf": "", networkdDir + "05-sauh-eth0.network.d/b.conf": "",
 		}), eth0},
 	} {
-		if notes := newContainer(t, c.content).notes(Settings{NICs: []NIC{c.nic}}); !strings.Contains(notes, c.want) {
+		if notes := newContainer(t, c.content).configureLog(Settings{NICs: []NIC{c.nic}}); !strings.Contains(notes, c.want) {
 			t.Errorf("got %q, want %q", notes, c.want)
 		}
 	}
-	if diff := cmp.Diff("", newContainer(t, rocky9).notes(Settings{NICs: []NIC{dhcp6}})); diff != "" {
+	if diff := cmp.Diff("", newContainer(t, rocky9).configureLog(Settings{NICs: []NIC{dhcp6}})); diff != "" {
 		t.Error(diff)
 	}
 }

@@ -28,8 +28,8 @@ type tree struct{ inroot.Root }
 
 func ignoreFile(name string) string { return path.Join(path.Dir(name), ".pve-ignore."+path.Base(name)) }
 
-// ignored reports whether the container's administrator has protected a file with a .pve-ignore file beside it or in
-// /etc.
+// ignored reports whether the container's administrator has excluded a file from changes, with a .pve-ignore file
+// beside it or in /etc.
 func (t tree) ignored(name string) bool {
 	return t.lexists(ignoreFile(name)) || t.lexists(ignoreFile("/etc/"+path.Base(name)))
 }

@@ -110,7 +110,7 @@ func TestEveryCompressionIsDetectedAndEveryTruncationReported(t *testing.T) {
 			dir, _, err := unpack(t, data)
 			testutil.Must(t, err)
 			wantFiles(t, dir, map[string]string{"a": "first", "etc/b": strings.Repeat("x", 512)})
-			// a third is an entry's end
+			// an entry ends at a third of the size
 			for _, size := range []int{7, len(data) / 3, len(data) * 2 / 3, len(data) - 1} {
 				_, err := unpackInto(t.Context(), t, newRoot(t), data[:size], template.Options{IgnoreErrors: true})
 				wantInvalid(t, err, "truncated or damaged")

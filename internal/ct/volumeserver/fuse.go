@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
-// The operations of linux/fuse.h that a file below a loop device needs. The library's own server is not used, because
-// it takes a thread for each request in flight.
+// The operations of linux/fuse.h that a file below a loop device needs. go-fuse's own server is not used, because it
+// takes a thread for each request in flight.
 const (
 	opForget      = 2
 	opGetattr     = 3

@@ -65,7 +65,7 @@ func TestImageReferringToOtherFilesIsRejected(t *testing.T) {
 			inner := filepath.Join(images, "101/base-101-disk-0.raw")
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", secret, inner, "1M")
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-u", "-F", "raw", "-b", raw, image, "1M")
-			forgetFormat(t, image)
+			hideBackingFormat(t, image)
 		},
 		"in the header of its base": func(t *testing.T, images, image, secret string) {
 			qemuImg(t, "create", "-q", "-f", "qcow2", "-o", "data_file="+secret+",data_file_raw=on",
@@ -116,8 +116,8 @@ func TestImageReferringToOtherFilesIsRejected(t *testing.T) {
 	}
 }
 
-// forgetFormat changes the type of a qcow2 header's backing format extension to an unknown one.
-func forgetFormat(t *testing.T, image string) {
+// hideBackingFormat changes the type of a qcow2 header's backing format extension to an unknown one.
+func hideBackingFormat(t *testing.T, image string) {
 	t.Helper()
 	b, err := os.ReadFile(image)
 	if err != nil {
@@ -148,7 +148,7 @@ func TestClonesOfBasesAreOpened(t *testing.T) {
 	}
 	old := filepath.Join(images, "100/vm-100-disk-8.qcow2") // as older Proxmox VE versions created them
 	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "qcow2", "-b", "../101/base-101-disk-1.qcow2", old)
-	forgetFormat(t, old)
+	hideBackingFormat(t, old)
 	for _, id := range []string{two.ID, base.ID, "nas:101/base-101-disk-1.qcow2/100/vm-100-disk-8.qcow2"} {
 		if _, _, err := d.File(t.Context(), id); err != nil {
 			t.Error(err)
@@ -158,7 +158,7 @@ func TestClonesOfBasesAreOpened(t *testing.T) {
 		}
 	}
 	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "raw", "-b", "../101/base-101-disk-0.raw", old)
-	forgetFormat(t, old)
+	hideBackingFormat(t, old)
 	_, _, err = d.File(t.Context(), "nas:100/vm-100-disk-8.qcow2")
 	if err == nil ||
 		!strings.Contains(err.Error(), "qemu-img rebase -u -f qcow2 -F raw -b ../101/base-101-disk-0.raw "+old) {

@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
-// This file provides the digests and the seed images with which a full sync sends only the blocks that differ.
+// This file provides the block digests and the seed images (local copies of a similar volume) with which a full
+// replication sync sends only the blocks that differ.
 
 // Digests implements storage.Stager.
 func (d *Driver) Digests(ctx context.Context, volid, base string, ranges []storage.Range) ([]byte, error) {

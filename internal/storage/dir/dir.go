@@ -2,7 +2,7 @@
 // <path>/images/<vmid>/vm-<vmid>-disk-<n>.<format>.
 //
 // It does not mount anything and does not decide which node may write an image. It respects QEMU's image locks, which
-// are a second line of defence behind the lease.
+// are a second line of defence behind HA fencing.
 //
 // Invariants:
 //
@@ -35,7 +35,8 @@ type Config struct {
 	Path string // absolute
 	// Shared means that every node sees the same files in this directory.
 	Shared bool
-	// LateWrites is described in storage.Features.
+	// LateWrites means that writes may still reach the storage after their guest was frozen or killed; see
+	// storage.Features.
 	LateWrites bool
 	// Content lists the allowed content types; disks need "images". nil allows images.
 	Content []string
@@ -55,8 +56,8 @@ type Config struct {
 	// PeerMount is the mount point on which another node has this non-shared storage, or "". This node may keep the
 	// storage on its root file system instead, unless the path is below PeerMount and that is an empty directory.
 	PeerMount string
-	// RootPeers are the other nodes for which [Driver.MarkRoot] was true. A directory on the root file system is
-	// unavailable if it has the marker of none of them.
+	// RootPeers are the other nodes that have the directory on their root file system, as [Driver.MarkRoot] has
+	// reported. A directory on the root file system is unavailable unless it has the marker of at least one of them.
 	RootPeers []string
 	// Fstab is the node's fstab file, or "". The storage is unavailable while its entry there is not mounted.
 	Fstab string
@@ -113,8 +114,9 @@ func (d *Driver) Features() storage.Features {
 	return storage.Features{Shared: d.cfg.Shared, LateWrites: d.cfg.LateWrites}
 }
 
-// FenceMarkerPath returns <path>/.sauh/fence/<node>, or "" if the storage is not shared. The first writer creates the
-// directory. node may be longer than a node name, but has the same character set.
+// FenceMarkerPath returns <path>/.sauh/fence/<node>, the file that tells a node to fence itself, or "" if the storage
+// is not shared. The first writer creates the directory. node may be longer than a node name, but has the same
+// character set.
 func (d *Driver) FenceMarkerPath(node string) string {
 	if !d.cfg.Shared || node == "" || strings.Trim(node, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" {
 		return ""

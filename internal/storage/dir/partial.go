@@ -31,7 +31,8 @@ var partialName = regexp.MustCompile(
 // written.
 const reservedFreeSpace = 256 << 20
 
-// partial is a step that is still being received; see storage.Partial.
+// partial is a transfer to the next sync point (replication snapshot) that is still being received; see
+// storage.Partial.
 type partial struct {
 	file        string // "" if there is none
 	base        string // noSyncPoint for a new image
@@ -143,7 +144,8 @@ type (
 	parts   = func(applier) error
 )
 
-// receiveSegment adds a segment to the partial transfer, and turns that into a step after the last one.
+// receiveSegment adds a segment to the partial transfer. After the last segment, it turns the transfer into a step, the
+// file that advances the replica to the next sync point.
 func (d *Driver) receiveSegment(
 	ctx context.Context, r replica, f storage.Format, c storage.Changes, from io.Reader,
 ) error {
@@ -285,14 +287,14 @@ func (d *Driver) newPartial(ctx context.Context, image string, f storage.Format,
 func (d *Driver) fillPartial(ctx context.Context, p partial, f storage.Format, s *segment) error {
 	image, err := nbd.OpenImage(ctx, p.file, string(f))
 	if err != nil {
-		// The qemu-nbd of an agent that was killed may still be closing it.
+		// The qemu-nbd of an agent (Sauh's per-node service) that was killed may still be closing it.
 		if locked, lockErr := d.lock(filepath.Base(p.file), p.file); lockErr == nil {
 			err = errors.Join(err, p.remove(), locked.Close())
 		}
 		return d.storageError("open partial replica", err)
 	}
 	err = apply(image, s.parts)
-	if refused := new(nbd.Error); errors.As(err, &refused) { // the page cache may have what the disk has not
+	if refused := new(nbd.Error); errors.As(err, &refused) { // the page cache may have data that never reached the disk
 		err = errors.Join(err, p.remove())
 	}
 	return d.writeError(err)

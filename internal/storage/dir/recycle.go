@@ -5,8 +5,8 @@ import (
 	"errors"
 )
 
-// Recycle turns an unused volume into what [Driver.Seed] would create from it, without copying. The volume and its
-// snapshots are gone afterwards. Errors: storage.ErrNotFound, storage.ErrInUse.
+// Recycle turns an unused volume into a partial replica, as [Driver.Seed] would create from it, but without copying.
+// The volume and its snapshots are gone afterwards. Errors: storage.ErrNotFound, storage.ErrInUse.
 func (d *Driver) Recycle(ctx context.Context, volid string) error {
 	path, _, err := d.layout.ParseDisk(volid)
 	if err != nil {

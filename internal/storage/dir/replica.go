@@ -17,8 +17,8 @@ import (
 )
 
 // This file implements replicas of other nodes' volumes. State files next to an image mark it as a replica and record
-// its sync point. agent/protocol/snapsync/DESIGN.md describes these files and their state after a power loss. The
-// caller serializes the operations on a replica.
+// its sync point, the snapshot of the source whose content it has. agent/protocol/snapsync/DESIGN.md describes these
+// files and their state after a power loss. The caller serializes the operations on a replica.
 
 var _ storage.Replicator = (*Driver)(nil)
 

@@ -20,8 +20,8 @@ const replicaID = "store:100/vm-100-disk-0.raw"
 
 func syncPoint(id string) storage.Mark { return storage.Mark{Snapshot: "rep_100-0_" + id, ID: id} }
 
-// changes returns a stream that fills one MiB of a 4 MiB image with value.
-func changes(t *testing.T, from, to string, place int, value byte) *bytes.Buffer {
+// changeStream returns a stream that fills one MiB of a 4 MiB image with value.
+func changeStream(t *testing.T, from, to string, place int, value byte) *bytes.Buffer {
 	t.Helper()
 	var b bytes.Buffer
 	c := storage.Changes{To: syncPoint(to), Size: 4 << 20}
@@ -41,13 +41,13 @@ func withReplica(t *testing.T) (*dir.Driver, string) {
 	}
 	path := t.TempDir()
 	d := open(t, dir.Config{Name: "store", Path: path})
-	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "", "a", 0, 1)); err != nil {
+	if err := d.ReceiveInto(t.Context(), replicaID, changeStream(t, "", "a", 0, 1)); err != nil {
 		t.Fatal(err)
 	}
 	return d, filepath.Join(path, "images", "100")
 }
 
-func lineage(t *testing.T, d *dir.Driver, want storage.Lineage) {
+func wantLineage(t *testing.T, d *dir.Driver, want storage.Lineage) {
 	t.Helper()
 	got, err := d.Lineage(t.Context(), replicaID)
 	if diff := cmp.Diff(want, got); diff != "" || err != nil {
@@ -68,34 +68,34 @@ func content(t *testing.T, at string) []byte {
 func TestReplicaKeepsOldSyncPointUntilDeleted(t *testing.T) {
 	d, at := withReplica(t)
 	for _, c := range []*bytes.Buffer{
-		changes(t, "a", "b", 1, 2), changes(t, "b", "c", 2, 3), changes(t, "b", "c", 2, 3),
+		changeStream(t, "a", "b", 1, 2), changeStream(t, "b", "c", 2, 3), changeStream(t, "b", "c", 2, 3),
 	} {
 		if err := d.ReceiveInto(t.Context(), replicaID, c); err != nil {
 			t.Fatal(err)
 		}
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("a"), syncPoint("b"), syncPoint("c")}})
+	wantLineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("a"), syncPoint("b"), syncPoint("c")}})
 	if got := content(t, at); !bytes.Equal(got, []byte{1, 0, 0, 0}) {
 		t.Errorf("the image has %v", got)
 	}
-	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "b", "d", 2, 3)); !errors.Is(err, model.ErrConflict) {
+	if err := d.ReceiveInto(t.Context(), replicaID, changeStream(t, "b", "d", 2, 3)); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("changes for another base: %v", err)
 	}
 	if err := d.DeleteSnapshot(t.Context(), replicaID, syncPoint("a").Snapshot); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("b"), syncPoint("c")}})
+	wantLineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("b"), syncPoint("c")}})
 	if err := d.Demote(t.Context(), replicaID, syncPoint("b").Snapshot); err != nil {
 		t.Fatal(err)
 	}
 	if err := errors.Join(d.Promote(t.Context(), replicaID), d.Promote(t.Context(), replicaID)); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Marks: []storage.Mark{syncPoint("b")}})
+	wantLineage(t, d, storage.Lineage{Marks: []storage.Mark{syncPoint("b")}})
 	if got := content(t, at); !bytes.Equal(got, []byte{1, 2, 0, 0}) {
 		t.Errorf("the guest has %v", got)
 	}
-	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "b", "c", 2, 3)); !errors.Is(err, model.ErrConflict) {
+	if err := d.ReceiveInto(t.Context(), replicaID, changeStream(t, "b", "c", 2, 3)); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("a guest's own volume was changed: %v", err)
 	}
 	if err := d.Delete(t.Context(), replicaID); err != nil {
@@ -109,7 +109,7 @@ func TestReplicaKeepsOldSyncPointUntilDeleted(t *testing.T) {
 // The node lost power while a log was being applied, so the image matches no sync point.
 func TestInterruptedReplicaUpdateIsCompleted(t *testing.T) {
 	d, at := withReplica(t)
-	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "a", "b", 1, 2)); err != nil {
+	if err := d.ReceiveInto(t.Context(), replicaID, changeStream(t, "a", "b", 1, 2)); err != nil {
 		t.Fatal(err)
 	}
 	name := func(m storage.Mark) string {
@@ -118,11 +118,11 @@ func TestInterruptedReplicaUpdateIsCompleted(t *testing.T) {
 	if err := os.Rename(name(syncPoint("a")), name(syncPoint("b"))); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("b")}})
-	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "b", "c", 2, 3)); err != nil {
+	wantLineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("b")}})
+	if err := d.ReceiveInto(t.Context(), replicaID, changeStream(t, "b", "c", 2, 3)); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("b"), syncPoint("c")}})
+	wantLineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("b"), syncPoint("c")}})
 	if err := d.Demote(t.Context(), replicaID, syncPoint("b").Snapshot); err != nil {
 		t.Fatal(err)
 	}
@@ -133,16 +133,16 @@ func TestInterruptedReplicaUpdateIsCompleted(t *testing.T) {
 
 func TestFullImageReplacesReplicaOnlyWhenComplete(t *testing.T) {
 	d, at := withReplica(t)
-	half := changes(t, "", "b", 3, 4)
+	half := changeStream(t, "", "b", 3, 4)
 	half.Truncate(half.Len() - 1)
 	if err := d.ReceiveInto(t.Context(), replicaID, half); !errors.Is(err, storage.ErrUnavailable) {
 		t.Errorf("half an image: %v", err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("a")}})
-	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "", "b", 3, 4)); err != nil {
+	wantLineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("a")}})
+	if err := d.ReceiveInto(t.Context(), replicaID, changeStream(t, "", "b", 3, 4)); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("a"), syncPoint("b")}})
+	wantLineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("a"), syncPoint("b")}})
 	if err := d.DeleteSnapshot(t.Context(), replicaID, syncPoint("a").Snapshot); err != nil {
 		t.Fatal(err)
 	}
@@ -153,17 +153,17 @@ func TestFullImageReplacesReplicaOnlyWhenComplete(t *testing.T) {
 
 func TestReplicaWithRemovedImageIsRecreated(t *testing.T) {
 	d, at := withReplica(t)
-	if err := errors.Join(d.ReceiveInto(t.Context(), replicaID, changes(t, "a", "b", 1, 2)),
+	if err := errors.Join(d.ReceiveInto(t.Context(), replicaID, changeStream(t, "a", "b", 1, 2)),
 		os.Remove(filepath.Join(at, "vm-100-disk-0.raw"))); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := d.Lineage(t.Context(), replicaID); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("without its image: %v", err)
 	}
-	if err := d.ReceiveInto(t.Context(), replicaID, changes(t, "", "c", 3, 4)); err != nil {
+	if err := d.ReceiveInto(t.Context(), replicaID, changeStream(t, "", "c", 3, 4)); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("c")}})
+	wantLineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("c")}})
 	if got := content(t, at); !bytes.Equal(got, []byte{0, 0, 0, 4}) {
 		t.Errorf("the image has %v", got)
 	}
@@ -172,14 +172,14 @@ func TestReplicaWithRemovedImageIsRecreated(t *testing.T) {
 	}
 }
 
-// A guest may move to the target while its first transfer arrives, and have a disk with the same name there.
+// A guest may migrate to the target while its first transfer arrives, and have a disk with the same name there.
 func TestIncomingReplicaDoesNotOverwriteVolume(t *testing.T) {
 	d, at := withReplica(t)
 	if err := d.Delete(t.Context(), replicaID); err != nil {
 		t.Fatal(err)
 	}
-	stream := changes(t, "", "b", 3, 4)
-	late := io.MultiReader(io.LimitReader(stream, 1<<20), &once{do: func() {
+	stream := changeStream(t, "", "b", 3, 4)
+	late := io.MultiReader(io.LimitReader(stream, 1<<20), &callbackReader{do: func() {
 		if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 4 << 20}); err != nil {
 			t.Error(err)
 		}
@@ -187,16 +187,16 @@ func TestIncomingReplicaDoesNotOverwriteVolume(t *testing.T) {
 	if err := d.ReceiveInto(t.Context(), replicaID, late); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("a replica whose name was taken meanwhile: %v", err)
 	}
-	lineage(t, d, storage.Lineage{})
+	wantLineage(t, d, storage.Lineage{})
 	if got := content(t, at); !bytes.Equal(got, make([]byte, 4)) {
 		t.Errorf("the guest's disk has %v", got)
 	}
 }
 
-// once is an empty reader that calls do when it is read.
-type once struct{ do func() }
+// callbackReader is an empty reader that calls do when it is read.
+type callbackReader struct{ do func() }
 
-func (o *once) Read([]byte) (int, error) {
+func (o *callbackReader) Read([]byte) (int, error) {
 	o.do()
 	o.do = func() {}
 	return 0, io.EOF
@@ -210,7 +210,7 @@ func TestNewVolumeDoesNotInheritReplicaState(t *testing.T) {
 	if _, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 1 << 20}); err != nil {
 		t.Fatal(err)
 	}
-	lineage(t, d, storage.Lineage{})
+	wantLineage(t, d, storage.Lineage{})
 }
 
 func TestScratchReleaseRemovesOnlyItsOwnFile(t *testing.T) {

@@ -7,9 +7,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Retire turns the disk of a guest that has migrated away into a replica, whose current content becomes the sync point
-// at. It does nothing to a replica. Errors: storage.ErrInUse, storage.ErrNotFound, and model.ErrInvalid for a linked
-// clone.
+// Retire turns the disk of a guest that has migrated away into a replica, and records its current content as the sync
+// point (replication snapshot) at. It does nothing to a replica. Errors: storage.ErrInUse, storage.ErrNotFound, and
+// model.ErrInvalid for a linked clone.
 func (d *Driver) Retire(ctx context.Context, volid string, at storage.Mark) error {
 	path, v, err := d.layout.ParseDisk(volid)
 	if err != nil {

@@ -30,8 +30,8 @@ func allowedWhenStranded(kind string) bool {
 	return false
 }
 
-// unmountedError is the error for a directory whose file system is not mounted. mount is the remedy, and accept the one
-// for a directory that is meant to be where it is.
+// unmountedError is the error for a directory whose file system is not mounted. mount is the remedy that mounts it, and
+// accept is the remedy for a directory that is not meant to be on that file system.
 func (d *Driver) unmountedError(problem, mount, accept string) error {
 	c, file := d.cfg, firstFile(d.cfg.Path)
 	remedy := fmt.Sprintf("%s, or, only if the storage belongs on this node's own disk, %s", mount, accept)

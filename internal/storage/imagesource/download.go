@@ -24,9 +24,9 @@ const (
 	checksumTimeout = 30 * time.Minute
 	// slowResponse is how long the checksum may take before the user is told why.
 	slowResponse = 10 * time.Second
-	// maxAttempts bounds the connections of one download that end early.
+	// maxAttempts bounds the number of connections of one download that end early.
 	maxAttempts = 8
-	// retryDelay is the pause before the first of them is repeated. It doubles each time.
+	// retryDelay is the pause before the first reconnection. It doubles each time.
 	retryDelay = 100 * time.Millisecond
 )
 

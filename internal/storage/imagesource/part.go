@@ -21,8 +21,8 @@ import (
 const (
 	// partLifetime is how long an unfinished download is kept.
 	partLifetime = 7 * 24 * time.Hour
-	// reservedFreeSpace is how many bytes stay free on the file system, which may also hold the cluster's store. On a
-	// small file system, a tenth of its size stays free.
+	// reservedFreeSpace is how many bytes stay free on the file system, which may also hold the cluster's etcd
+	// database. On a small file system, a tenth of its size stays free.
 	reservedFreeSpace = 1 << 30
 	// spaceCheckStep is how much is written between two checks of the free space.
 	spaceCheckStep = 16 << 20
@@ -86,7 +86,7 @@ func removeOldParts(dir string) {
 
 func (p *partialDownload) close() {
 	if !p.keep {
-		_ = os.Remove(p.file.Name()) // or else removeOldParts does
+		_ = os.Remove(p.file.Name()) // if this fails, removeOldParts removes it later
 	}
 	p.file.Close()
 }

@@ -25,9 +25,9 @@ func TestRemovalWithoutOutputInHealthyGroupDoesNotStall(t *testing.T) {
 		testutil.Must(t, os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
 	}
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
-	var advances atomic.Int32
+	var stallResets atomic.Int32
 	ctx := storage.WithStallResetHook(t.Context(), func() {
-		if advances.Add(1) == 2 { // the start of a program can count as its I/O
+		if stallResets.Add(1) == 2 { // the start of a program can count as its I/O
 			_, _ = done.WriteString("0\n")
 		}
 	})

@@ -244,8 +244,8 @@ func TestHungDiskDoesNotBlockCallers(t *testing.T) {
 	}
 }
 
-// programs installs fake LVM tools that report the given volumes and record removals.
-func programs(t *testing.T, volumes ...string) (removed func() string) {
+// installFakeLVM installs fake LVM tools that report the given volumes and record removals.
+func installFakeLVM(t *testing.T, volumes ...string) (removed func() string) {
 	t.Helper()
 	var lvs []string
 	for _, v := range append([]string{pool}, volumes...) {
@@ -274,7 +274,7 @@ func programs(t *testing.T, volumes ...string) (removed func() string) {
 }
 
 func TestTheSnapshotsOfAVolumeThatARollbackHasRemovedAreListedAndDeleted(t *testing.T) {
-	removed := programs(t, "snap_vm-100-disk-0_one", "snap_vm-100-disk-0_two", "snap_vm-100-disk-1_one",
+	removed := installFakeLVM(t, "snap_vm-100-disk-0_one", "snap_vm-100-disk-0_two", "snap_vm-100-disk-1_one",
 		"vm-100-disk-1")
 	d := open(t, lvm.Config{Group: "vms", ThinPool: pool}).(lvm.Thin)
 	if names, err := d.Snapshots(t.Context(), "store:vm-100-disk-0"); err != nil ||

@@ -32,7 +32,7 @@ const pool = "data"
 var groups struct {
 	sync.Mutex
 	free []string
-	made []func() // removes them
+	made []func() // functions that remove the groups
 	dir  string
 }
 
@@ -100,8 +100,8 @@ func disk(t *testing.T, size int64) (path string, remove func()) {
 	return path, func() { _, _ = run("losetup", "--detach", path); _ = os.Remove(f.Name()) }
 }
 
-// volumeGroup is an empty volume group with extents of 1 MiB, as large as those that the suite asks for, and an empty
-// thin pool in it.
+// volumeGroup returns an empty volume group with extents of 1 MiB, the size of the volumes that the suite allocates,
+// and an empty thin pool in it.
 func volumeGroup(t *testing.T) string {
 	t.Helper()
 	needLVM(t)

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func leftover(size int64) []byte { return bytes.Repeat([]byte("S"), int(size)) }
+func oldData(size int64) []byte { return bytes.Repeat([]byte("S"), int(size)) }
 
 func overwrite(t *testing.T, path string, content []byte) {
 	t.Helper()
@@ -25,7 +25,7 @@ func overwrite(t *testing.T, path string, content []byte) {
 func fillFreeSpace(t *testing.T, d storage.Driver) {
 	t.Helper()
 	id, path := allocate(t, d, 8*units.MiB)
-	overwrite(t, path, leftover(8*units.MiB))
+	overwrite(t, path, oldData(8*units.MiB))
 	testutil.Must(t, d.Delete(t.Context(), id))
 }
 

@@ -24,9 +24,10 @@ const (
 // timeout.
 var ErrConnectionLost = errors.New("the connection was lost")
 
-// Mirror is one connection of a [Relay] to the replicas of all its disks; it is not a QEMU mirror job. Any error or
-// timeout ends it for all disks, and the relay then holds writes. It does not reconnect, because a replica may have
-// lost unflushed writes meanwhile.
+// Mirror is one connection of a [Relay], the NBD server that receives a VM's writes, to the synchronous replicas of all
+// its disks; it is not a QEMU mirror job. Any error or timeout ends it for all disks, and the relay then holds writes,
+// that is, leaves them unacknowledged. It does not reconnect, because a replica may have lost unflushed writes
+// meanwhile.
 type Mirror struct {
 	relay *Relay
 	links map[string]*link

@@ -17,19 +17,19 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// scripted is a server that sends a fixed stream and then disconnects.
-type scripted struct {
+// scriptedServer sends a fixed stream and then disconnects.
+type scriptedServer struct {
 	net.Conn
 	replies io.Reader
 	closed  bool
 }
 
-func (s *scripted) Read(p []byte) (int, error)  { return s.replies.Read(p) }
-func (s *scripted) Write(p []byte) (int, error) { return len(p), nil }
-func (s *scripted) Close() error                { s.closed = true; return nil }
+func (s *scriptedServer) Read(p []byte) (int, error)  { return s.replies.Read(p) }
+func (s *scriptedServer) Write(p []byte) (int, error) { return len(p), nil }
+func (s *scriptedServer) Close() error                { s.closed = true; return nil }
 
-func script(parts ...[]byte) *scripted {
-	return &scripted{replies: bytes.NewReader(slices.Concat(parts...))}
+func script(parts ...[]byte) *scriptedServer {
+	return &scriptedServer{replies: bytes.NewReader(slices.Concat(parts...))}
 }
 
 // wire encodes values in network byte order.
@@ -56,8 +56,8 @@ func optionReply(which, kind uint32, data ...any) []byte {
 
 const allocationID = uint32(7)
 
-// untilGo is the handshake up to the client's last option.
-func untilGo() []byte {
+// handshakeUntilGo is the handshake up to the client's last option, NBD_OPT_GO.
+func handshakeUntilGo() []byte {
 	return slices.Concat(greeting(), optionReply(optStructured, repAck),
 		optionReply(optSetMeta, repMeta, allocationID, Allocation), optionReply(optSetMeta, repAck))
 }
@@ -66,16 +66,16 @@ func sizeInfo(size uint64) []byte {
 	return slices.Concat(optionReply(optGo, repInfo, uint16(0), size, uint16(1)), optionReply(optGo, repAck))
 }
 
-func handshake() []byte { return slices.Concat(untilGo(), sizeInfo(1<<20)) }
+func handshake() []byte { return slices.Concat(handshakeUntilGo(), sizeInfo(1<<20)) }
 
-// part is a chunk of the reply to the first request.
-func part(flags, kind uint16, data ...any) []byte {
+// replyChunk is a chunk of the reply to the first request.
+func replyChunk(flags, kind uint16, data ...any) []byte {
 	return wire(uint32(magicStructured), flags, kind, uint64(1), encodeString(string(wire(data...))))
 }
 
-func simple(errno uint32, cookie uint64) []byte { return wire(uint32(magicSimple), errno, cookie) }
+func simpleReply(errno uint32, cookie uint64) []byte { return wire(uint32(magicSimple), errno, cookie) }
 
-func opened(t *testing.T, replies ...[]byte) *Conn {
+func openScripted(t *testing.T, replies ...[]byte) *Conn {
 	t.Helper()
 	return testutil.Value(Open(t.Context(), script(handshake(), slices.Concat(replies...)), "", Allocation))(t)
 }
@@ -89,7 +89,7 @@ func wantError(t *testing.T, err error, text string) {
 
 func TestAFailedHandshakeNamesTheCauseAndClosesTheConnection(t *testing.T) {
 	for name, c := range map[string]struct {
-		server *scripted
+		server *scriptedServer
 		want   string
 	}{
 		"another protocol": {script([]byte("SSH-2.0-OpenSSH_9.2p1\r\n")), "not an NBD server"},
@@ -101,12 +101,12 @@ func TestAFailedHandshakeNamesTheCauseAndClosesTheConnection(t *testing.T) {
 			"does not support base:allocation",
 		},
 		"reply to another option": {script(greeting(), optionReply(optGo, repAck)), "malformed"},
-		"no size":                 {script(untilGo(), optionReply(optGo, repAck)), "valid size"},
-		"negative size":           {script(untilGo(), sizeInfo(1<<63)), "valid size"},
+		"no size":                 {script(handshakeUntilGo(), optionReply(optGo, repAck)), "valid size"},
+		"negative size":           {script(handshakeUntilGo(), sizeInfo(1<<63)), "valid size"},
 		"huge reply": {
-			script(untilGo(), wire(uint64(magicOptReply), uint32(optGo), uint32(repInfo), uint32(1<<20))), "too long",
+			script(handshakeUntilGo(), wire(uint64(magicOptReply), uint32(optGo), uint32(repInfo), uint32(1<<20))), "too long",
 		},
-		"endless replies": {script(untilGo(), bytes.Repeat(optionReply(optGo, repInfo), 1000)), "too long"},
+		"endless replies": {script(handshakeUntilGo(), bytes.Repeat(optionReply(optGo, repInfo), 1000)), "too long"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			_, err := Open(t.Context(), c.server, "", Allocation)
@@ -119,8 +119,8 @@ func TestAFailedHandshakeNamesTheCauseAndClosesTheConnection(t *testing.T) {
 }
 
 func TestReadAssemblesChunksInAnyOrder(t *testing.T) {
-	c := opened(t, part(0, chunkData, uint64(106), "gh"), part(0, chunkHole, uint64(102), uint32(4)),
-		part(0, chunkData, uint64(100), "ab"), part(chunkDone, chunkNone))
+	c := openScripted(t, replyChunk(0, chunkData, uint64(106), "gh"), replyChunk(0, chunkHole, uint64(102), uint32(4)),
+		replyChunk(0, chunkData, uint64(100), "ab"), replyChunk(chunkDone, chunkNone))
 	p := []byte("????????")
 	if zero, err := c.Read(p, 100); err != nil || zero || string(p) != "ab\x00\x00\x00\x00gh" {
 		t.Errorf("got %q, zero %v, %v", p, zero, err)
@@ -129,26 +129,26 @@ func TestReadAssemblesChunksInAnyOrder(t *testing.T) {
 
 // Any of these, taken as a success, would put wrong data into a replica.
 func TestReadRejectsAReplyThatIsNotTheRequestedRange(t *testing.T) {
-	half := part(0, chunkData, uint64(100), "abcd")
+	half := replyChunk(0, chunkData, uint64(100), "abcd")
 	for name, c := range map[string]struct {
 		reply []byte
 		want  string
 	}{
-		"success without data":     {simple(0, 1), "does not cover"},
-		"no chunk":                 {part(chunkDone, chunkNone), "does not cover"},
-		"half":                     {part(chunkDone, chunkData, uint64(100), "abcd"), "does not cover"},
-		"one half twice":           {slices.Concat(half, half, part(chunkDone, chunkNone)), "does not cover"},
-		"before the range":         {part(chunkDone, chunkData, uint64(99), "abcdefgh"), "not requested"},
-		"beyond the range":         {part(chunkDone, chunkHole, uint64(100), uint32(1<<32-1)), "not requested"},
-		"no offset":                {part(chunkDone, chunkData, "abc"), "too short"},
-		"unknown chunk":            {part(chunkDone, 99), "malformed"},
-		"reply to another request": {simple(0, 2), "does not match"},
+		"success without data":     {simpleReply(0, 1), "does not cover"},
+		"no chunk":                 {replyChunk(chunkDone, chunkNone), "does not cover"},
+		"half":                     {replyChunk(chunkDone, chunkData, uint64(100), "abcd"), "does not cover"},
+		"one half twice":           {slices.Concat(half, half, replyChunk(chunkDone, chunkNone)), "does not cover"},
+		"before the range":         {replyChunk(chunkDone, chunkData, uint64(99), "abcdefgh"), "not requested"},
+		"beyond the range":         {replyChunk(chunkDone, chunkHole, uint64(100), uint32(1<<32-1)), "not requested"},
+		"no offset":                {replyChunk(chunkDone, chunkData, "abc"), "too short"},
+		"unknown chunk":            {replyChunk(chunkDone, 99), "malformed"},
+		"reply to another request": {simpleReply(0, 2), "does not match"},
 		"wrong magic":              {wire(uint32(1)), "malformed"},
 		"huge chunk":               {wire(half[:16], uint32(1<<31)), "too long"},
 		"endless chunks":           {bytes.Repeat(half, maxChunks+1), "too long"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			conn := opened(t, c.reply, simple(0, 2))
+			conn := openScripted(t, c.reply, simpleReply(0, 2))
 			zero, err := conn.Read(make([]byte, 8), 100)
 			wantError(t, err, c.want)
 			if zero {
@@ -161,13 +161,13 @@ func TestReadRejectsAReplyThatIsNotTheRequestedRange(t *testing.T) {
 
 func TestARefusedRequestLeavesTheConnectionUsable(t *testing.T) {
 	for want, reply := range map[Error][]byte{
-		{Errno: 28}: simple(28, 1),
+		{Errno: 28}: simpleReply(28, 1),
 		{Errno: 5, Text: "bad sector"}: slices.Concat(
-			part(0, chunkErr|1, uint32(5), uint16(10), "bad sector"), part(chunkDone, chunkNone)),
-		{Errno: 22, Text: "cut"}: part(chunkDone, chunkErr|1, uint32(22), uint16(1000), "cut"),
-		{}:                       part(chunkDone, chunkErr|1),
+			replyChunk(0, chunkErr|1, uint32(5), uint16(10), "bad sector"), replyChunk(chunkDone, chunkNone)),
+		{Errno: 22, Text: "cut"}: replyChunk(chunkDone, chunkErr|1, uint32(22), uint16(1000), "cut"),
+		{}:                       replyChunk(chunkDone, chunkErr|1),
 	} {
-		c := opened(t, reply, simple(0, 2))
+		c := openScripted(t, reply, simpleReply(0, 2))
 		if got, ok := errors.AsType[*Error](c.Write([]byte("x"), 0)); !ok || *got != want {
 			t.Errorf("got %v, want %v", got, &want)
 		}
@@ -176,8 +176,8 @@ func TestARefusedRequestLeavesTheConnectionUsable(t *testing.T) {
 }
 
 func TestStatusFiltersByMetaContextAndClampsLength(t *testing.T) {
-	c := opened(t, part(0, chunkStatus, allocationID+1, []uint32{50, 1}),
-		part(chunkDone, chunkStatus, allocationID, []uint32{10, 0, 1000, Zero, 5, 0}))
+	c := openScripted(t, replyChunk(0, chunkStatus, allocationID+1, []uint32{50, 1}),
+		replyChunk(chunkDone, chunkStatus, allocationID, []uint32{10, 0, 1000, Zero, 5, 0}))
 	got := testutil.Value(c.Status(Allocation, 100, 50))(t)
 	if diff := cmp.Diff([]Extent{{100, 10, 0}, {110, 40, Zero}}, got); diff != "" {
 		t.Error(diff)
@@ -187,22 +187,22 @@ func TestStatusFiltersByMetaContextAndClampsLength(t *testing.T) {
 }
 
 func TestStatusRejectsAReplyThatMakesNoProgressOrRepeatsItself(t *testing.T) {
-	first := part(0, chunkStatus, allocationID, []uint32{10, 0})
+	first := replyChunk(0, chunkStatus, allocationID, []uint32{10, 0})
 	for name, reply := range map[string][]byte{
-		"no chunk":       simple(0, 1),
-		"no extent":      part(chunkDone, chunkStatus, allocationID),
-		"empty extent":   part(chunkDone, chunkStatus, allocationID, []uint32{0, 0, 10, 0}),
-		"half an extent": part(chunkDone, chunkStatus, allocationID, []uint32{10, 0, 10}),
-		"two chunks":     slices.Concat(first, first, part(chunkDone, chunkNone)),
+		"no chunk":       simpleReply(0, 1),
+		"no extent":      replyChunk(chunkDone, chunkStatus, allocationID),
+		"empty extent":   replyChunk(chunkDone, chunkStatus, allocationID, []uint32{0, 0, 10, 0}),
+		"half an extent": replyChunk(chunkDone, chunkStatus, allocationID, []uint32{10, 0, 10}),
+		"two chunks":     slices.Concat(first, first, replyChunk(chunkDone, chunkNone)),
 	} {
-		if got, err := opened(t, reply).Status(Allocation, 0, 50); err == nil || got != nil {
+		if got, err := openScripted(t, reply).Status(Allocation, 0, 50); err == nil || got != nil {
 			t.Errorf("%s: got %v, %v", name, got, err)
 		}
 	}
 }
 
 func TestADisconnectAtAnyByteIsNotTheEndOfTheImage(t *testing.T) {
-	whole := slices.Concat(handshake(), part(0, chunkData, uint64(0), "abcd"), part(chunkDone, chunkNone))
+	whole := slices.Concat(handshake(), replyChunk(0, chunkData, uint64(0), "abcd"), replyChunk(chunkDone, chunkNone))
 	for n := range len(whole) {
 		c, err := Open(t.Context(), script(whole[:n]), "", Allocation)
 		if err == nil {

@@ -22,7 +22,7 @@ func (d *watchedDisk) ReadAt(p []byte, at int64) (int, error) {
 	return d.Reader.ReadAt(p, at)
 }
 
-// No client makes a server read outside of its disk, or a relay hold a write that is not in whole sectors.
+// No client can make a server read outside of its disk, or make a relay accept a write that is not in whole sectors.
 func FuzzServers(f *testing.F) {
 	name := RelayExport("a", 4096, true)
 	hello := wire(uint32(0), uint64(magicOption), uint32(optGo), uint32(len(name)+6), uint32(len(name)), name,

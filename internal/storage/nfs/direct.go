@@ -93,7 +93,8 @@ func (d *Direct) Features() storage.Features {
 	return storage.Features{Shared: true, LateWrites: d.cfg.LateWrites, UserSpace: true}
 }
 
-// FenceMarkerPath returns "", because the node's programs cannot open files on the export.
+// FenceMarkerPath returns "". There is no fence marker (the file that tells a node to fence itself), because the node's
+// programs cannot open files on the export.
 func (d *Direct) FenceMarkerPath(string) string { return "" }
 
 // HasNoFiles implements storage.Fileless.

@@ -34,7 +34,7 @@ func direct(t *testing.T, export string) *Direct {
 	return d
 }
 
-// rounds is how often a test repeats a race: all of them in the full tier, a fifth otherwise.
+// rounds returns how often a test repeats a race: all in the full test run, and a fifth of that under -short.
 func rounds(all int) int {
 	if testing.Short() {
 		return all / 5

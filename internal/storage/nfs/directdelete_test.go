@@ -38,8 +38,9 @@ func clone(t *testing.T, d *Direct, of storage.Volume) storage.Volume {
 	return v
 }
 
-// withdraw performs the first half of Delete, after which a node may die, and returns the base's original path.
-func withdraw(t *testing.T, d *Direct, v storage.Volume) (at string) {
+// beginDelete performs the first half of Delete, which hides the base and after which a node may die. It returns the
+// base's original path.
+func beginDelete(t *testing.T, d *Direct, v storage.Volume) (at string) {
 	t.Helper()
 	at, _, err := d.layout.Parse(v.ID)
 	if err == nil {
@@ -100,14 +101,14 @@ func TestInterruptedBaseDeletionIsRecovered(t *testing.T) {
 	d := direct(t, export)
 	v := base(t, d)
 	c := clone(t, d, v)
-	withdraw(t, d, v)
+	beginDelete(t, d, v)
 	if _, _, err := d.File(t.Context(), c.ID); err != nil {
 		t.Errorf("an earlier clone: %v", err)
 	}
 	if err := d.Delete(t.Context(), c.ID); err != nil {
 		t.Fatal(err)
 	}
-	withdraw(t, d, v)
+	beginDelete(t, d, v)
 	if err := d.Delete(t.Context(), v.ID); err != nil {
 		t.Errorf("second Delete: %v", err)
 	}
@@ -116,11 +117,11 @@ func TestInterruptedBaseDeletionIsRecovered(t *testing.T) {
 	}
 }
 
-// Delete may time out after it has withdrawn the base.
+// Delete may time out after it has hidden the base.
 func TestBaseIsRestoredAfterTimeout(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	v := base(t, d)
-	at := withdraw(t, d, v)
+	at := beginDelete(t, d, v)
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := d.restoreBase(over, v.ID, at); err != nil {
@@ -242,7 +243,7 @@ func TestMakeBaseAndDeleteCanBeRetried(t *testing.T) {
 	}
 }
 
-// The caller adds the command, which differs between VMs and containers.
+// The caller adds the suggested command to the error, because it differs between VMs and containers.
 func TestLargeRawImageRefusesSnapshotsBecauseOfItsFormat(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 2 * dir.MaxCopied})

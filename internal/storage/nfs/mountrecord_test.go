@@ -45,7 +45,7 @@ func TestOnlyOwnUnusedMountsAreUnmounted(t *testing.T) {
 	} {
 		f, recordDir := &fake{}, t.TempDir()
 		if tc.byHand {
-			f.table = here
+			f.table = mountedExport
 		}
 		d := recordingDriver(t, f, recordDir, "10.0.0.9")
 		if err := d.Activate(t.Context()); err != nil {

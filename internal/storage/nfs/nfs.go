@@ -35,7 +35,8 @@ type Config struct {
 	Options string
 	// Client is ByKernel or ByQEMU; "" leaves it to the node. See Open.
 	Client string
-	// LateWrites is described in storage.Features. Writes queued in the kernel arrive when the network recovers.
+	// LateWrites means that writes may still reach the server after their guest was frozen or killed: those queued in
+	// the kernel arrive when the network recovers. See storage.Features.
 	LateWrites bool
 	// Content lists the allowed content types; disks need "images". nil allows images.
 	Content []string

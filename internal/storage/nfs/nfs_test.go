@@ -24,7 +24,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-const here = "30 25 0:27 / /mnt/pve/nas rw,relatime - nfs4 10.0.0.9:/srv/nas rw,vers=4.2,hard,addr=10.0.0.9\n"
+const mountedExport = "30 25 0:27 / /mnt/pve/nas rw,relatime - nfs4 10.0.0.9:/srv/nas rw,vers=4.2,hard,addr=10.0.0.9\n"
 
 // fake is a node whose mounts succeed immediately unless configured otherwise.
 type fake struct {
@@ -82,7 +82,7 @@ func (f *fake) Mount(_ context.Context, path string, o []sys.FileSystemOption, _
 	if f.table != "" {
 		return syscall.EXDEV
 	}
-	f.table = strings.Replace(here, "/mnt/pve/nas", path, 1)
+	f.table = strings.Replace(mountedExport, "/mnt/pve/nas", path, 1)
 	return nil
 }
 
@@ -132,8 +132,8 @@ func TestMountFallsBackToOlderVersion(t *testing.T) {
 func TestForeignMountIsLeftUnchanged(t *testing.T) {
 	for _, table := range []string{
 		"31 25 8:1 / /mnt/pve/nas rw - ext4 /dev/sdb1 rw\n",
-		strings.ReplaceAll(here, "/srv/nas", "/srv/other"),
-		here + "31 25 8:1 / /mnt/pve/nas rw - tmpfs tmpfs rw\n",
+		strings.ReplaceAll(mountedExport, "/srv/nas", "/srv/other"),
+		mountedExport + "31 25 8:1 / /mnt/pve/nas rw - tmpfs tmpfs rw\n",
 	} {
 		f := &fake{table: table}
 		err := driver(t, f, Config{}).Activate(t.Context())
@@ -148,7 +148,7 @@ func TestForeignMountIsLeftUnchanged(t *testing.T) {
 }
 
 func TestAMountedStorageNeedsNoNameServer(t *testing.T) {
-	f := &fake{table: strings.ReplaceAll(here, "10.0.0.9:/", "nas.example:/")}
+	f := &fake{table: strings.ReplaceAll(mountedExport, "10.0.0.9:/", "nas.example:/")}
 	d := driver(t, f, Config{Name: "nas", Server: "nas.example", Export: "/srv/nas"})
 	if err := d.Activate(t.Context()); err != nil || !slices.Equal(f.pinged, []string{"10.0.0.9:2049"}) {
 		t.Errorf("asked %v, %v", f.pinged, err)
@@ -178,7 +178,7 @@ func TestActivateWaitsForConcurrentMount(t *testing.T) {
 			time.Sleep(time.Second)
 			f.mu.Lock()
 			defer f.mu.Unlock()
-			f.table = here
+			f.table = mountedExport
 		}()
 		if err := d.Activate(t.Context()); err != nil {
 			t.Error(err)
@@ -265,7 +265,7 @@ func TestSymlinkInMountPathIsResolved(t *testing.T) {
 	if err := os.Symlink(real, link); err != nil {
 		t.Fatal(err)
 	}
-	f := &fake{table: strings.Replace(here, "/mnt/pve", real, 1)}
+	f := &fake{table: strings.Replace(mountedExport, "/mnt/pve", real, 1)}
 	d := driver(t, f, Config{Name: "nas", Server: "10.0.0.9", Export: "/srv/nas", Path: link + "/nas"})
 	if err := d.Activate(t.Context()); err != nil || len(f.mounts) > 0 {
 		t.Errorf("mounted %v, %v", f.mounts, err)
@@ -360,7 +360,7 @@ func TestServerIsProbedForNFS4(t *testing.T) {
 
 func TestExistingMountNeedsNoKernelClientCheck(t *testing.T) {
 	never := func() bool { return false }
-	if !driver(t, &fake{table: here}, Config{}).mountable(never) {
+	if !driver(t, &fake{table: mountedExport}, Config{}).mountable(never) {
 		t.Error("a container whose host has mounted the export does not use the mount")
 	}
 	if driver(t, &fake{}, Config{}).mountable(never) ||

@@ -16,21 +16,23 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// scripted is a server that sends a fixed stream and then disconnects.
-type scripted struct {
+// scriptedServer sends a fixed stream and then disconnects.
+type scriptedServer struct {
 	net.Conn
 	replies io.Reader
 }
 
-func (s scripted) Read(p []byte) (int, error) { return s.replies.Read(p) }
-func (scripted) Write(p []byte) (int, error)  { return len(p), nil }
-func (scripted) Close() error                 { return nil }
-func (scripted) SetDeadline(time.Time) error  { return nil }
+func (s scriptedServer) Read(p []byte) (int, error) { return s.replies.Read(p) }
+func (scriptedServer) Write(p []byte) (int, error)  { return len(p), nil }
+func (scriptedServer) Close() error                 { return nil }
+func (scriptedServer) SetDeadline(time.Time) error  { return nil }
 
-func script(stream []byte) *conn { return &conn{Conn: scripted{replies: bytes.NewReader(stream)}} }
+func script(stream []byte) *conn {
+	return &conn{Conn: scriptedServer{replies: bytes.NewReader(stream)}}
+}
 
-// accepting frames results as the replies to the first calls of a connection.
-func accepting(results ...[]byte) (stream xdr) {
+// acceptedReplies frames results as the replies to the first calls of a connection.
+func acceptedReplies(results ...[]byte) (stream xdr) {
 	var id uint32
 	for _, r := range results {
 		id++
@@ -39,12 +41,12 @@ func accepting(results ...[]byte) (stream xdr) {
 	return stream
 }
 
-func exported(results ...[]byte) *FS {
-	return &FS{conn: script(accepting(results...)), root: handle("root"), maxRead: 1 << 10, maxWrite: 1 << 10}
+func scriptedFS(results ...[]byte) *FS {
+	return &FS{conn: script(acceptedReplies(results...)), root: handle("root"), maxRead: 1 << 10, maxWrite: 1 << 10}
 }
 
 func FuzzRPC(f *testing.F) {
-	f.Add([]byte(accepting([]byte("data"))))
+	f.Add([]byte(acceptedReplies([]byte("data"))))
 	f.Add([]byte(xdr(nil).uint32(8, 1, 1, 0, lastFragment|16, 0, 0, 0, 0))) // three fragments
 	f.Add([]byte(xdr(nil).uint32(lastFragment|20, 1, 1, 1, 1, 5)))          // denied
 	f.Add([]byte(xdr(nil).uint32(lastFragment | maxReply)))
@@ -66,7 +68,7 @@ func FuzzPortmapAndMount(f *testing.F) {
 	f.Add([]byte(xdr(nil).uint32(1).opaque([]byte("/a")).uint32(1).opaque([]byte("n1")).uint32(0, 0)))
 	f.Fuzz(func(t *testing.T, result []byte) {
 		testutil.Bounded(t, len(result), func() {
-			stream := accepting(result)
+			stream := acceptedReplies(result)
 			if p, err := script(stream).ports(t.Context(), programNFS); err == nil && (p[0] == 0 || p[0] > 65535) {
 				t.Errorf("port %d", p[0])
 			}
@@ -81,7 +83,7 @@ func FuzzPortmapAndMount(f *testing.F) {
 // FuzzProcedures gives each procedure the same two results.
 func FuzzProcedures(f *testing.F) {
 	for _, seed := range [][2]xdr{
-		{found("x", typeDir), found("y", typeFile)},
+		{lookupReply("x", typeDir), lookupReply("y", typeFile)},
 		{names(0, 0, "a", "."), names(2, 1, "b")},
 		{names(0, 1, "../a"), nil},
 		{xdr(nil).uint32(0, 0, 4, 0).opaque([]byte("abcd")), xdr(nil).uint32(0, 0, 4, 1, 1<<30)}, // READ
@@ -93,30 +95,30 @@ func FuzzProcedures(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, first, second []byte) {
 		testutil.Bounded(t, 6*(len(first)+len(second)), func() {
-			// Inside the bubble, the wait after statusJukebox takes no time.
+			// Inside the synctest bubble, the wait after statusJukebox takes no time.
 			synctest.Test(t, func(t *testing.T) { callAll(t.Context(), t, first, second) })
 		})
 	})
 }
 
 func callAll(ctx context.Context, t *testing.T, results ...[]byte) {
-	fs, err := script(accepting(results...)).open(ctx, handle("root"), "/")
+	fs, err := script(acceptedReplies(results...)).open(ctx, handle("root"), "/")
 	if err == nil && (min(fs.maxRead, fs.maxWrite) == 0 || max(fs.maxRead, fs.maxWrite) > maxData) {
 		t.Errorf("transfer sizes %d and %d", fs.maxRead, fs.maxWrite)
 	}
-	if i, err := exported(results...).Stat(ctx, "a/b"); err == nil && min(i.Size, i.Used) < 0 {
+	if i, err := scriptedFS(results...).Stat(ctx, "a/b"); err == nil && min(i.Size, i.Used) < 0 {
 		t.Errorf("Stat: %+v", i)
 	}
-	if s, err := exported(results...).Space(ctx); err == nil && min(s.Total, s.Free, s.Available) < 0 {
+	if s, err := scriptedFS(results...).Space(ctx); err == nil && min(s.Total, s.Free, s.Available) < 0 {
 		t.Errorf("Space: %+v", s)
 	}
-	files, _ := exported(results...).ReadDir(ctx, "/")
+	files, _ := scriptedFS(results...).ReadDir(ctx, "/")
 	if slices.ContainsFunc(files, func(i Info) bool { return path.Dir(path.Join("/a/b", i.Name)) != "/a/b" }) {
 		t.Errorf("ReadDir leaves the directory: %+v", files)
 	}
 	p := make([]byte, 8)
 	for _, transfer := range []func(*File, []byte, int64) (int, error){(*File).ReadAt, (*File).WriteAt} {
-		n, err := transfer(&File{fs: exported(results...), ctx: ctx, at: handle("x")}, p, 0)
+		n, err := transfer(&File{fs: scriptedFS(results...), ctx: ctx, at: handle("x")}, p, 0)
 		if n > len(p) || n < len(p) && err == nil {
 			t.Errorf("transferred %d of %d bytes: %v", n, len(p), err)
 		}
@@ -132,12 +134,12 @@ func TestMalformedRepliesAreRejected(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"", "../vm-100-disk-0.raw", "a\x00b"} {
-		_, err := exported(names(0, 1, name)).ReadDir(ctx, "/")
+		_, err := scriptedFS(names(0, 1, name)).ReadDir(ctx, "/")
 		check("the name "+name, err)
 	}
-	_, err := exported(found(strings.Repeat("h", maxHandle+1), typeFile)).Stat(ctx, "a")
+	_, err := scriptedFS(lookupReply(strings.Repeat("h", maxHandle+1), typeFile)).Stat(ctx, "a")
 	check("a long handle", err)
-	file := &File{fs: exported(xdr(nil).uint32(0, 0, 4, 0).opaque([]byte("abcd"))), ctx: ctx}
+	file := &File{fs: scriptedFS(xdr(nil).uint32(0, 0, 4, 0).opaque([]byte("abcd"))), ctx: ctx}
 	_, err = file.ReadAt(make([]byte, 2), 0)
 	check("more data than requested", err)
 	_, err = script(make([]byte, 4*(maxFragments+1))).call(ctx, programNFS, 3, 0, nil)
@@ -145,7 +147,7 @@ func TestMalformedRepliesAreRejected(t *testing.T) {
 }
 
 func TestALostConnectionIsNotTheEndOfAFile(t *testing.T) {
-	file := &File{fs: exported(), ctx: t.Context()}
+	file := &File{fs: scriptedFS(), ctx: t.Context()}
 	if _, err := file.ReadAt(make([]byte, 2), 0); !errors.Is(err, errClosed) || errors.Is(err, io.EOF) {
 		t.Errorf("got %v", err)
 	}

@@ -60,7 +60,7 @@ func TestAServerMayCloseAConnectionThatIsIdle(t *testing.T) {
 			if err != nil {
 				return
 			}
-			go serve(c, func(uint32, []byte) xdr { return found("x", typeFile) })
+			go serve(c, func(uint32, []byte) xdr { return lookupReply("x", typeFile) })
 			accepted <- c
 		}
 	}()
@@ -85,7 +85,7 @@ func TestAServerMayCloseAConnectionThatIsIdle(t *testing.T) {
 // file returns encoded file attributes.
 func file(kind uint32) xdr { return append(xdr(nil).uint32(1, kind, 0o755), make([]byte, 76)...) }
 
-func found(h string, kind uint32) xdr {
+func lookupReply(h string, kind uint32) xdr {
 	return append(xdr(nil).uint32(0).opaque([]byte(h)), file(kind)...)
 }
 
@@ -140,7 +140,7 @@ func TestListingRestartsWhenDirectoryChanges(t *testing.T) {
 func TestStaleHandleMeansNotExist(t *testing.T) {
 	f := fakeServerClient(t, func(procedure uint32, _ []byte) xdr {
 		if procedure == procLookup {
-			return found("dir", typeDir)
+			return lookupReply("dir", typeDir)
 		}
 		return xdr(nil).uint32(70, 0)
 	})
@@ -163,7 +163,7 @@ func TestMalformedRepliesDoNotCrashClient(t *testing.T) {
 	f := fakeServerClient(t, func(procedure uint32, _ []byte) xdr {
 		x := xdr(nil).uint32(0)
 		if procedure == procLookup && r.IntN(4) > 0 {
-			return found("x", uint32(1+r.IntN(2))) //nolint:gosec // small
+			return lookupReply("x", uint32(1+r.IntN(2))) //nolint:gosec // small
 		}
 		for range r.IntN(60) {
 			x = x.uint32([]uint32{0, 0, 1, 1, 2, 4, 8, 1 << 31, 1<<32 - 1, r.Uint32()}[r.IntN(10)])

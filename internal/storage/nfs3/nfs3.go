@@ -330,7 +330,8 @@ func (f *FS) Truncate(ctx context.Context, name string, size int64) error {
 	return f.set(ctx, name, sizeOnly(size))
 }
 
-// sizeOnly returns the attributes that set only the size: no mode, user or group, the size, no times, no guard.
+// sizeOnly returns the SETATTR arguments that set only the size: no mode, user or group, the size, no times, and no
+// ctime check (sattrguard3).
 func sizeOnly(size int64) xdr {
 	return xdr(nil).uint32(0, 0, 0, 1).uint64(uint64(size)).uint32(0, 0, 0) //nolint:gosec // not negative
 }

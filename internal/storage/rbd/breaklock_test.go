@@ -39,7 +39,7 @@ func TestOnlyTheLockOfAFencedNodeIsBroken(t *testing.T) {
 	}
 }
 
-// Callers fall back to the program, so nothing else would notice a shortcut that never works.
+// Callers fall back to the ceph program, so no other test would notice a fast path that never works.
 func TestRadosFastPathMatchesCephCLI(t *testing.T) {
 	t.Parallel()
 	ceph := []string{"ceph", "--format", "json", "--connect-timeout", "60", "--id", "admin", "--conf", plain(t).Conf}

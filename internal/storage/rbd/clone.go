@@ -26,7 +26,7 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 	if err := d.runRBD(ctx, volid, "snap", "create", "--no-progress", snap); err != nil && !hasCode(err, eexist) {
 		return storage.Volume{}, err
 	}
-	// it is protected already
+	// EBUSY means that the snapshot is protected already
 	if err := d.runRBD(ctx, volid, "snap", "protect", snap); err != nil && !hasCode(err, ebusy) {
 		return storage.Volume{}, err
 	}

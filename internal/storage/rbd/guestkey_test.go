@@ -104,7 +104,7 @@ func TestAGuestsKeyOpensOnlyItsOwnImage(t *testing.T) {
 	do, first := g.session("vm-101-disk-0")
 	do("read -P 1 0 8M")
 	do("write -P 2 0 1k")
-	// Ceph has the client that holds the lock carry these out.
+	// Ceph delegates these operations to the client that holds the lock.
 	testutil.Must(t, d.Snapshot(ctx, clone.ID, "one"))
 	do("write -P 3 1k 1k")
 	testutil.Must(t, d.DeleteSnapshot(ctx, clone.ID, "one"))

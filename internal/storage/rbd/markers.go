@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// markerKey starts the metadata keys of ProbeImage that hold markers. The image exists in every pool that is in use,
-// and needs no capability beyond `profile rbd`.
+// markerKey starts the metadata keys of ProbeImage that hold markers, the small values through which nodes inform each
+// other. The image exists in every pool that is in use, and needs no capability beyond `profile rbd`.
 const markerKey = "sauh/"
 
 // Markers implements storage.MarkerStore.

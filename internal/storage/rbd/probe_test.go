@@ -37,7 +37,7 @@ func TestAPoolPassesItsProbeWhereItsUserCanWriteToIt(t *testing.T) {
 }
 
 func TestProbeOfUnresponsiveClusterTimesOut(t *testing.T) {
-	d := unresponsive(t)
+	d := unresponsiveDriver(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	if err := rbd.Probe(ctx, d.Place()); !errors.Is(err, context.DeadlineExceeded) {

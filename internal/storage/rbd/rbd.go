@@ -1,7 +1,7 @@
 // Package rbd stores guests' disks as images in a Ceph pool, with Proxmox VE's names: "ceph:vm-100-disk-0".
 //
 // It runs rbd, ceph and qemu-img. It does not set up a cluster (package ceph does), and does not decide which node may
-// write an image. Ceph itself allows two concurrent writers; the lease and Ceph fencing prevent that.
+// write an image. Ceph itself allows two concurrent writers; HA fencing and Ceph's blocklist prevent that.
 //
 // Invariants: an image gets its final name only when it is complete; an open image is neither deleted nor rolled back;
 // no call outlasts its context on an unresponsive cluster. Start reading with [New].
@@ -33,8 +33,8 @@ type Config struct {
 	MonHost   string // the monitors' addresses; "" takes them from Conf
 	Conf      string // "" is /etc/ceph/ceph.conf, or no file if MonHost is set
 	Keyring   string // "" uses Ceph's search path
-	// LateWrites is described in storage.Features. Data that the kernel has queued for a frozen or dead QEMU may arrive
-	// until Ceph blocklists the node.
+	// LateWrites means that writes may still reach Ceph after their guest was frozen or killed: data that the kernel
+	// has queued may arrive until Ceph blocklists the node. See storage.Features.
 	LateWrites bool
 	// Content lists the allowed content types; disks need "images". nil allows images.
 	Content []string
@@ -118,7 +118,7 @@ func (d *Driver) Features() storage.Features {
 // Formats implements storage.Formatter.
 func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Raw} }
 
-// FenceMarkerPath returns "", because there are no files.
+// FenceMarkerPath returns "". A fence marker is a file that tells a node to fence itself, and a pool has no files.
 func (d *Driver) FenceMarkerPath(string) string { return "" }
 
 // HasNoFiles implements storage.Fileless.

@@ -134,8 +134,8 @@ func TestNewPoolIsAvailableImmediately(t *testing.T) {
 	}
 }
 
-// unresponsive is a driver whose only monitor accepts connections and never responds.
-func unresponsive(t *testing.T) *rbd.Driver {
+// unresponsiveDriver returns a driver whose only monitor accepts connections and never responds.
+func unresponsiveDriver(t *testing.T) *rbd.Driver {
 	t.Helper()
 	if _, err := exec.LookPath("rbd"); err != nil {
 		t.Skip("needs rbd: install ceph-common")
@@ -153,7 +153,7 @@ func unresponsive(t *testing.T) *rbd.Driver {
 }
 
 func TestUnresponsiveClusterDoesNotBlockCallers(t *testing.T) {
-	d := unresponsive(t)
+	d := unresponsiveDriver(t)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if _, err := d.List(ctx); !errors.Is(err, storage.ErrUnreachable) {
@@ -240,8 +240,8 @@ func TestIncompleteImageIsRemoved(t *testing.T) {
 	}
 }
 
-// large creates a volume that is slow to remove: without an object map, rbd has to try every object.
-func large(t *testing.T, cfg rbd.Config, size string) (volid string) {
+// createLargeVolume creates a volume that is slow to remove: without an object map, rbd has to try every object.
+func createLargeVolume(t *testing.T, cfg rbd.Config, size string) (volid string) {
 	t.Helper()
 	output(t, "rbd", "create", "--size", size, "--image-feature", "layering",
 		cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0", "-c", cfg.Conf)
@@ -269,7 +269,7 @@ func untilRemovalBegins(t *testing.T, cfg rbd.Config) context.Context {
 func TestDeleteDoesNotWaitForSlowRemoval(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
-	d, volid := open(t, cfg), large(t, cfg, "200G")
+	d, volid := open(t, cfg), createLargeVolume(t, cfg, "200G")
 	other, err := d.Allocate(t.Context(), storage.Allocation{VMID: 101, Size: units.MiB})
 	if err != nil {
 		t.Fatal(err)
@@ -293,7 +293,7 @@ func TestDeleteDoesNotWaitForSlowRemoval(t *testing.T) {
 func TestInterruptedRemovalCanBeRetried(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
-	d, volid := open(t, cfg), large(t, cfg, "40G")
+	d, volid := open(t, cfg), createLargeVolume(t, cfg, "40G")
 	ctx := untilRemovalBegins(t, cfg)
 	if _, err := sys.Output(ctx, "rbd", "rm", "--no-progress", cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0",
 		"-c", cfg.Conf); err == nil {
@@ -357,7 +357,7 @@ func TestAnImageIsCopiedSeveralTimesAtOnce(t *testing.T) {
 	}
 	var wg sync.WaitGroup
 	for id := model.VMID(101); id < 107; id++ {
-		d := open(t, cfg) // the agent also creates a driver for each use
+		d := open(t, cfg) // the Sauh node agent also creates a driver for each use
 		wg.Go(func() {
 			if _, err := d.Copy(t.Context(), storage.Allocation{VMID: id}, storage.Source{
 				File: file, Format: storage.Raw, Size: v.Size,

@@ -13,7 +13,7 @@ import (
 func TestARollbackReportsItsProgress(t *testing.T) {
 	t.Parallel()
 	cfg := config(t)
-	d, volid := open(t, cfg), large(t, cfg, "1G")
+	d, volid := open(t, cfg), createLargeVolume(t, cfg, "1G")
 	testutil.Must(t, d.Snapshot(t.Context(), volid, "one"))
 	var done, total int64
 	ctx := storage.WithProgress(t.Context(), func(n, of int64) { done, total = n, of })
@@ -25,7 +25,7 @@ func TestARollbackReportsItsProgress(t *testing.T) {
 // It pauses the whole cluster, so it is not parallel.
 func TestClientBlockedOnCephHitsStallTimeout(t *testing.T) {
 	cfg := config(t)
-	large(t, cfg, "1G")
+	createLargeVolume(t, cfg, "1G")
 	output(t, "ceph", "-c", cfg.Conf, "osd", "pause")
 	defer output(t, "ceph", "-c", cfg.Conf, "osd", "unpause")
 	limit, stop := context.WithTimeout(t.Context(), time.Minute)

@@ -16,8 +16,9 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// LockZFSPools makes OpenZFS hold its global pool lock until unlock is called: a new pool waits for a lease on its
-// file. It returns once the zvol at probe refuses to be opened. Use it only in the OpenZFS test machine.
+// LockZFSPools makes OpenZFS hold its global pool lock until unlock is called: the creation of a new pool blocks on a
+// file lease (F_SETLEASE) on its backing file. It returns once the zvol at probe refuses to be opened. Use it only in
+// the OpenZFS test machine.
 func LockZFSPools(t *testing.T, probe string) (unlock func()) {
 	t.Helper()
 	check := func(errs ...error) {

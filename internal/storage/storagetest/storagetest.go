@@ -42,7 +42,7 @@ type Setup struct {
 	// Flat means that volumes are not files, so an ID has no directory or extension: "store:vm-100-disk-0".
 	Flat bool
 	// Unmounted means that only QEMU opens the files, without locks. The driver then cannot detect an open image, and
-	// has no fence marker path.
+	// has no path for a fence marker (the file that tells a node to fence itself).
 	Unmounted bool
 	// Deactivate deactivates the volume at a path, as `lvchange -an`, `zfs unmount` or `umount` do, and fails while the
 	// volume is open. It is nil if volumes need no activation.
@@ -332,7 +332,8 @@ func concurrency() int {
 	return 10
 }
 
-// allocateConcurrently makes each allocations on both drivers at once, and passes the results to got, one at a time.
+// allocateConcurrently makes the given number of allocations on each of the two drivers at once, and passes the results
+// to got, one at a time.
 func allocateConcurrently(t *testing.T, s Setup, each int, a storage.Allocation, got func(storage.Volume, error)) {
 	one, two := s.New(t)
 	if two == nil {

@@ -21,25 +21,25 @@ import (
 // These tests run whole replication cycles between real pools. The cycle's decisions are tested with fake storages in
 // agent/protocol/snapsync; the subject here is the behavior of ZFS.
 
-const replicated = "store:vm-100-disk-0"
+const replicatedVolume = "store:vm-100-disk-0"
 
 // job replicates a guest's disk from one node to another.
 type job struct {
-	t         *testing.T
-	id        string
-	near, far *Driver
-	rate      int64
-	sent      int64
-	log       string
-	snapshots func() []string
-	complete  bool
+	t              *testing.T
+	id             string
+	source, target *Driver
+	rate           int64
+	sent           int64
+	log            string
+	snapshots      func() []string
+	complete       bool
 }
 
-// newJob has a disk of 8 MiB at its source and nothing at its target.
+// newJob returns a job with a disk of 8 MiB on its source and nothing on its target.
 func newJob(t *testing.T) *job {
 	t.Helper()
-	j := &job{t: t, id: "100-0", near: node(t), far: node(t)}
-	_, err := j.near.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
+	j := &job{t: t, id: "100-0", source: node(t), target: node(t)}
+	_, err := j.source.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
 	must(t, err)
 	return j
 }
@@ -50,15 +50,15 @@ func node(t *testing.T, options ...string) *Driver {
 	return driver(t, Config{Name: "store", Pool: newDataset(t, options...), Sparse: true})
 }
 
-func (j *job) Storage(string) (snapsync.Storage, error) { return j.near, nil }
+func (j *job) Storage(string) (snapsync.Storage, error) { return j.source, nil }
 
 func (j *job) Snapshot(ctx context.Context, _ model.VMID, volumes []string, name string) error {
-	return j.near.Snapshot(ctx, volumes[0], name)
+	return j.source.Snapshot(ctx, volumes[0], name)
 }
 
 func (j *job) receiver() snapsync.Receiver {
 	return snapsync.Receiver{Storages: func() (map[string]snapsync.Storage, error) {
-		return map[string]snapsync.Storage{"store": j.far}, nil
+		return map[string]snapsync.Storage{"store": j.target}, nil
 	}}
 }
 
@@ -95,7 +95,7 @@ func (c *count) Write(b []byte) (int, error) { *c += count(len(b)); return len(b
 func (j *job) cycle() snapsync.Cycle {
 	j.log, j.sent = "", 0
 	return snapsync.Cycle{
-		Job: j.id, Guest: 100, Volumes: []string{replicated}, Local: j, Remote: j, Rate: j.rate, Now: time.Now,
+		Job: j.id, Guest: 100, Volumes: []string{replicatedVolume}, Local: j, Remote: j, Rate: j.rate, Now: time.Now,
 		Snapshots: j.snapshots, Complete: j.complete,
 		Logf: func(f string, a ...any) { j.log += fmt.Sprintf(f, a...) + "\n" },
 	}
@@ -111,25 +111,25 @@ func (j *job) wantSync(full bool, pattern int) {
 	if strings.Contains(j.log, ": full sync") != full || strings.Contains(j.log, "WARN") {
 		j.t.Errorf("job %s: in full should be %v:\n%s", j.id, full, j.log)
 	}
-	j.holds(pattern)
+	j.wantReplicaPattern(pattern)
 }
 
 func (j *job) write(pattern int) {
 	j.t.Helper()
-	must(j.t, qemuIO(j.t, j.near, replicated, fmt.Sprintf("write -P %d 0 1M", pattern)))
+	must(j.t, qemuIO(j.t, j.source, replicatedVolume, fmt.Sprintf("write -P %d 0 1M", pattern)))
 }
 
-func (j *job) holds(pattern int) {
+func (j *job) wantReplicaPattern(pattern int) {
 	j.t.Helper()
-	if err := qemuIO(j.t, j.far, replicated, fmt.Sprintf("read -P %d 0 1M", pattern)); err != nil {
+	if err := qemuIO(j.t, j.target, replicatedVolume, fmt.Sprintf("read -P %d 0 1M", pattern)); err != nil {
 		j.t.Errorf("the replica of job %s: %v", j.id, err)
 	}
 }
 
-// marks returns the names of the disk's snapshots on a node, without their unique suffixes.
-func (j *job) marks(d *Driver) (jobs string) {
+// snapshotNames returns the names of the disk's snapshots on a node, without their unique suffixes.
+func (j *job) snapshotNames(d *Driver) (jobs string) {
 	j.t.Helper()
-	l, err := d.Lineage(j.t.Context(), replicated)
+	l, err := d.Lineage(j.t.Context(), replicatedVolume)
 	must(j.t, err)
 	for _, m := range l.Marks {
 		name, _, _ := strings.Cut(strings.TrimPrefix(m.Snapshot, "rep_"), "_")
@@ -143,7 +143,7 @@ func TestCycleRespectsRateLimit(t *testing.T) {
 	j := newJob(t)
 	j.rate = 4e6
 	for n, size := range []int{6, 3} { // MiB: full, then incremental
-		must(t, qemuIO(t, j.near, replicated, fmt.Sprintf("write -P %d 0 %dM", n+1, size)))
+		must(t, qemuIO(t, j.source, replicatedVolume, fmt.Sprintf("write -P %d 0 %dM", n+1, size)))
 		began := time.Now()
 		j.wantSync(n == 0, n+1)
 		took, must := time.Since(began), time.Duration(float64(j.sent)/4e6*float64(time.Second))
@@ -155,7 +155,7 @@ func TestCycleRespectsRateLimit(t *testing.T) {
 
 func TestEachTargetHasItsOwnCommonSnapshot(t *testing.T) {
 	one := newJob(t)
-	two := &job{t: t, id: "100-1", near: one.near, far: node(t)}
+	two := &job{t: t, id: "100-1", source: one.source, target: node(t)}
 	one.write(1)
 	one.wantSync(true, 1)
 	one.write(2)
@@ -163,18 +163,18 @@ func TestEachTargetHasItsOwnCommonSnapshot(t *testing.T) {
 	one.wantSync(false, 2)
 	one.write(3)
 	two.wantSync(false, 3)
-	one.holds(2)
-	if here := one.marks(one.near); here != "100-0 100-1 " {
+	one.wantReplicaPattern(2)
+	if here := one.snapshotNames(one.source); here != "100-0 100-1 " {
 		t.Errorf("the guest's node has snapshots of the jobs %s", here)
 	}
 
-	// The guest moves to the target of the second job, and its old disk becomes the replica.
-	since := one.newest(two.far)
-	must(t, two.far.Promote(t.Context(), replicated), two.near.Demote(t.Context(), replicated, since))
-	two.near, two.far, one.near = two.far, two.near, two.far
+	// The guest migrates to the target of the second job, and its old disk becomes the replica.
+	since := one.newest(two.target)
+	must(t, two.target.Promote(t.Context(), replicatedVolume), two.source.Demote(t.Context(), replicatedVolume, since))
+	two.source, two.target, one.source = two.target, two.source, two.target
 	two.write(4)
 	two.wantSync(false, 4)
-	if remote := two.marks(two.far); remote != "100-1 " {
+	if remote := two.snapshotNames(two.target); remote != "100-1 " {
 		t.Errorf("the new replica keeps unneeded snapshots of the jobs %s", remote)
 	}
 	one.wantSync(true, 4) // the guest's new node has no snapshot in common with the first target
@@ -183,9 +183,9 @@ func TestEachTargetHasItsOwnCommonSnapshot(t *testing.T) {
 
 	// Removing one job does not affect the other.
 	must(t, one.cycle().DeleteSnapshots(t.Context()), one.Prune(t.Context(), 100, snapsync.Retention{Job: one.id}))
-	if left, err := one.far.List(t.Context()); err != nil || len(left) != 0 || two.marks(two.near) != "100-1 " {
+	if left, err := one.target.List(t.Context()); err != nil || len(left) != 0 || two.snapshotNames(two.source) != "100-1 " {
 		t.Errorf("a removed job leaves %v on the target, and snapshots of the jobs %s on the source: %v",
-			left, two.marks(two.near), err)
+			left, two.snapshotNames(two.source), err)
 	}
 	two.write(6)
 	two.wantSync(false, 6)
@@ -194,7 +194,7 @@ func TestEachTargetHasItsOwnCommonSnapshot(t *testing.T) {
 // newest is the name of the newest snapshot.
 func (j *job) newest(d *Driver) string {
 	j.t.Helper()
-	l, err := d.Lineage(j.t.Context(), replicated)
+	l, err := d.Lineage(j.t.Context(), replicatedVolume)
 	must(j.t, err)
 	return l.Marks[len(l.Marks)-1].Snapshot
 }
@@ -206,23 +206,23 @@ func TestManuallyReplacedReplicaIsNotAnIncrementalBase(t *testing.T) {
 	j.write(1)
 	j.wantSync(true, 1)
 	_, err := other.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
-	must(t, err, qemuIO(t, other, replicated, "write -P 7 0 8M"),
-		other.Snapshot(t.Context(), replicated, j.newest(j.near)))
-	must(t, j.far.Delete(t.Context(), replicated), replicate(t, other, j.far, replicated, "", j.newest(j.near)))
+	must(t, err, qemuIO(t, other, replicatedVolume, "write -P 7 0 8M"),
+		other.Snapshot(t.Context(), replicatedVolume, j.newest(j.source)))
+	must(t, j.target.Delete(t.Context(), replicatedVolume), replicate(t, other, j.target, replicatedVolume, "", j.newest(j.source)))
 	j.write(2)
 	j.wantSync(true, 2)
-	must(t, qemuIO(t, j.far, replicated, "read -P 0 1M 7M"))
+	must(t, qemuIO(t, j.target, replicatedVolume, "read -P 0 1M 7M"))
 
 	// A promoted replica may hold the only copy of its data.
-	must(t, j.far.Delete(t.Context(), replicated))
-	_, err = j.far.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
-	must(t, err, qemuIO(t, j.far, replicated, "write -P 9 0 1M"))
-	before := j.newest(j.near)
+	must(t, j.target.Delete(t.Context(), replicatedVolume))
+	_, err = j.target.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
+	must(t, err, qemuIO(t, j.target, replicatedVolume, "write -P 9 0 1M"))
+	before := j.newest(j.source)
 	_, err = j.cycle().Run(t.Context())
 	if !errors.Is(err, model.ErrConflict) || !strings.Contains(err.Error(), "not a replica, so it was left unchanged") {
 		t.Errorf("a guest's disk was treated as a replica: %v", err)
 	}
-	if j.holds(9); j.newest(j.near) != before {
+	if j.wantReplicaPattern(9); j.newest(j.source) != before {
 		t.Error("a cycle that could not start has changed the snapshots")
 	}
 }
@@ -231,37 +231,37 @@ func TestRolledBackDiskIsReplicated(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles on real pools")
 	j, ctx := newJob(t), t.Context()
 	j.write(1)
-	must(t, j.near.Snapshot(ctx, replicated, "old"))
+	must(t, j.source.Snapshot(ctx, replicatedVolume, "old"))
 	j.write(2)
 	j.wantSync(true, 2)
 	j.write(3)
-	must(t, j.near.Snapshot(ctx, replicated, "young"))
+	must(t, j.source.Snapshot(ctx, replicatedVolume, "young"))
 	j.write(4)
-	must(t, j.near.Rollback(ctx, replicated, "young")) // newer than the common snapshot, which still exists
+	must(t, j.source.Rollback(ctx, replicatedVolume, "young")) // newer than the common snapshot, which still exists
 	j.wantSync(false, 3)
 
-	for _, snapshot := range []string{"young", j.newest(j.near)} { // delete the newer snapshots, as the agent does
-		must(t, j.near.DeleteSnapshot(ctx, replicated, snapshot))
+	for _, snapshot := range []string{"young", j.newest(j.source)} { // delete the newer snapshots, as the Sauh node agent does
+		must(t, j.source.DeleteSnapshot(ctx, replicatedVolume, snapshot))
 	}
-	must(t, j.near.Rollback(ctx, replicated, "old"))
-	j.far.run = truncateStreams(j.far.run)
+	must(t, j.source.Rollback(ctx, replicatedVolume, "old"))
+	j.target.run = truncateStreams(j.target.run)
 	if _, err := j.cycle().Run(ctx); err == nil {
 		t.Error("a failed transfer was not reported")
 	}
-	j.far.run = storage.Run
-	j.holds(3)                                    // until the new replica is complete
+	j.target.run = storage.Run
+	j.wantReplicaPattern(3)                       // until the new replica is complete
 	if _, err := j.cycle().Run(ctx); err != nil { // full, or resumed if OpenZFS has kept a part
 		t.Fatal(err)
 	}
-	j.holds(1)
+	j.wantReplicaPattern(1)
 	j.write(5)
 	j.wantSync(false, 5)
 }
 
-// failing is a job whose link fails after 3 MiB of each stream.
-type failing struct{ *job }
+// failingJob is a job whose link fails after 3 MiB of each stream.
+type failingJob struct{ *job }
 
-func (f failing) Receive(
+func (f failingJob) Receive(
 	ctx context.Context, id model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error,
 ) error {
 	var wire bytes.Buffer
@@ -276,21 +276,21 @@ func (f failing) Receive(
 
 func TestResumedInitialSyncIncludesWritesBetweenAttempts(t *testing.T) {
 	j := &job{t: t, id: "100-0"}
-	j.near, j.far = openZFSNodes(t)
-	if os.Getenv(machine) != "" { // a pattern would be compressed to nothing
-		must(t, command("zfs", "set", "compression=off", j.near.cfg.Pool))
+	j.source, j.target = openZFSNodes(t)
+	if os.Getenv(machineEnv) != "" { // a pattern would be compressed to nothing
+		must(t, command("zfs", "set", "compression=off", j.source.cfg.Pool))
 	}
-	newDisk(t, j.near)
+	newDisk(t, j.source)
 	for attempt := range 2 {
 		c := j.cycle()
-		c.Remote = failing{j}
+		c.Remote = failingJob{j}
 		if _, err := c.Run(t.Context()); err == nil || strings.Contains(j.log, "resuming") != (attempt > 0) {
 			t.Fatalf("attempt %d: %v\n%s", attempt, err, j.log)
 		}
 		j.write(2 + attempt)
 	}
 	j.wantSync(false, 3)
-	must(t, qemuIO(t, j.far, replicated, "read -P 1 1M 7M"))
+	must(t, qemuIO(t, j.target, replicatedVolume, "read -P 1 1M 7M"))
 }
 
 // truncateStreams cuts off every received stream after 100 kB.
@@ -306,24 +306,24 @@ func truncateStreams(run runner) runner {
 func TestFullTargetKeepsItsReplica(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles on real pools")
 	j := newJob(t)
-	must(t, j.near.Resize(t.Context(), replicated, 40*units.MiB, false))
+	must(t, j.source.Resize(t.Context(), replicatedVolume, 40*units.MiB, false))
 	// OpenZFS would compress the data to almost nothing
 	for _, property := range []string{"quota=16M", "compression=off"} {
-		must(t, command("zfs", "set", property, j.far.cfg.Pool))
+		must(t, command("zfs", "set", property, j.target.cfg.Pool))
 	}
 	j.write(1)
 	j.wantSync(true, 1)
-	must(t, qemuIO(t, j.near, replicated, "write -P 2 0 30M"))
+	must(t, qemuIO(t, j.source, replicatedVolume, "write -P 2 0 30M"))
 	for range 2 {
 		if _, err := j.cycle().Run(t.Context()); !errors.Is(err, storage.ErrNoSpace) {
 			t.Fatalf("30 MiB for 16: %v", err)
 		}
-		j.holds(1)
+		j.wantReplicaPattern(1)
 	}
-	if here, remote := j.marks(j.near), j.marks(j.far); here != "100-0 100-0 " || remote != "100-0 " {
+	if here, remote := j.snapshotNames(j.source), j.snapshotNames(j.target); here != "100-0 100-0 " || remote != "100-0 " {
 		t.Errorf("after two failures, the source has snapshots of the jobs %s and the target of %s", here, remote)
 	}
-	must(t, command("zfs", "set", "quota=none", j.far.cfg.Pool))
+	must(t, command("zfs", "set", "quota=none", j.target.cfg.Pool))
 	j.wantSync(false, 2)
 }
 
@@ -333,12 +333,12 @@ func TestForeignSnapshotsOfReplicaDoNotBlockSync(t *testing.T) {
 	j.write(1)
 	j.wantSync(true, 1)
 	for _, name := range []string{"hourly-1", "autosnap_2026-12-24_11:00:02_hourly"} {
-		must(t, command("zfs", "snapshot", j.far.fullName("vm-100-disk-0")+"@"+name))
+		must(t, command("zfs", "snapshot", j.target.fullName("vm-100-disk-0")+"@"+name))
 	}
-	must(t, j.receiver().CheckAt(t.Context(), replicated, j.newest(j.near)))
+	must(t, j.receiver().CheckAt(t.Context(), replicatedVolume, j.newest(j.source)))
 	j.write(2)
 	j.wantSync(false, 2)
-	if remote := j.marks(j.far); remote != "100-0 " {
+	if remote := j.snapshotNames(j.target); remote != "100-0 " {
 		t.Errorf("the replica has the snapshots %s", remote)
 	}
 }
@@ -348,7 +348,7 @@ func TestAReplicaCanBeRolledBackToTheGuestsSnapshots(t *testing.T) {
 	j, ctx := newJob(t), t.Context()
 	snapshot := func(name string, pattern int) {
 		j.write(pattern)
-		must(t, j.near.Snapshot(ctx, replicated, name))
+		must(t, j.source.Snapshot(ctx, replicatedVolume, name))
 		j.write(pattern + 1)
 	}
 	snapshot("one", 1)
@@ -359,14 +359,14 @@ func TestAReplicaCanBeRolledBackToTheGuestsSnapshots(t *testing.T) {
 	j.complete = true
 	j.wantSync(true, 4)
 
-	must(t, j.near.DeleteSnapshot(ctx, replicated, "two"))
+	must(t, j.source.DeleteSnapshot(ctx, replicatedVolume, "two"))
 	snapshot("two", 5)
 	j.wantSync(false, 6)
-	must(t, j.near.DeleteSnapshot(ctx, replicated, j.newest(j.near)), j.near.Rollback(ctx, replicated, "two"))
+	must(t, j.source.DeleteSnapshot(ctx, replicatedVolume, j.newest(j.source)), j.source.Rollback(ctx, replicatedVolume, "two"))
 	j.wantSync(false, 5)
-	if remote := j.marks(j.far); remote != "one two 100-0 " {
+	if remote := j.snapshotNames(j.target); remote != "one two 100-0 " {
 		t.Errorf("the replica has the snapshots %s", remote)
 	}
-	must(t, j.far.Demote(ctx, replicated, "one"))
-	j.holds(1)
+	must(t, j.target.Demote(ctx, replicatedVolume, "one"))
+	j.wantReplicaPattern(1)
 }

@@ -27,7 +27,8 @@ const (
 	replicaProperty = "sauh:replica"
 	// nameProperty holds the original name of a replica that has a temporary name while it is being replaced.
 	nameProperty = "sauh:name"
-	// branchProperty is "on" for a volume that was set aside and may be a clone of its successor.
+	// branchProperty is "on" for a guest's old disk that was set aside after a failover, and may be a clone of its
+	// successor.
 	branchProperty = "sauh:branch"
 )
 

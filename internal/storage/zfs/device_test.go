@@ -17,7 +17,7 @@ import (
 )
 
 func TestDeviceLookupWaitsForPoolLockAndReportsIt(t *testing.T) {
-	if os.Getenv(machine) == "" {
+	if os.Getenv(machineEnv) == "" {
 		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
 	ctx, z := t.Context(), zvols{driver(t, Config{Name: "store", Pool: newDataset(t), Sparse: true})}

@@ -12,7 +12,7 @@ import (
 )
 
 func TestAnEstimateIsCloseToTheSizeOfItsStream(t *testing.T) {
-	if os.Getenv(machine) == "" {
+	if os.Getenv(machineEnv) == "" {
 		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
 	d, ctx := driver(t, Config{Name: "store", Pool: newDataset(t)}), t.Context()

@@ -28,32 +28,32 @@ import (
 // The tests run in a child process that is PID 1 of its own PID and mount namespaces, so its zfs-fuse, pools and files
 // disappear with it, however it exits.
 const (
-	peer          = "SAUH_ZFS_PEER"    // set for a second daemon
-	inside        = "SAUH_ZFS_TEST"    // set inside the namespaces
-	machine       = "SAUH_ZFS_MACHINE" // set in a virtual machine of test/vm, whose kernel has OpenZFS and a pool
+	peerEnv       = "SAUH_ZFS_PEER"    // set for a second zfs-fuse daemon
+	insideEnv     = "SAUH_ZFS_TEST"    // set inside the namespaces
+	machineEnv    = "SAUH_ZFS_MACHINE" // set in a virtual machine of test/vm, whose kernel has OpenZFS and a pool
 	skipReasonEnv = "SAUH_ZFS_LACKS"
 	scratch       = "/mnt" // a tmpfs for all files
 	pool          = "tank"
 )
 
-// zfsFuse is the daemon of these tests.
+// zfsFuse is the zfs-fuse daemon that these tests use.
 var zfsFuse *os.Process
 
 func TestMain(m *testing.M) {
-	if os.Getenv(machine) != "" {
+	if os.Getenv(machineEnv) != "" {
 		os.Exit(m.Run())
 	}
-	if dir := os.Getenv(peer); dir != "" {
+	if dir := os.Getenv(peerEnv); dir != "" {
 		err := daemon(dir, filepath.Base(dir))
 		fmt.Println(err)
 		time.Sleep(time.Hour) // until the test ends it
 	}
-	if os.Getenv(inside) != "" {
-		if err := errors.Join(private(), daemon(scratch, pool)); err != nil {
+	if os.Getenv(insideEnv) != "" {
+		if err := errors.Join(makeMountsPrivate(), daemon(scratch, pool)); err != nil {
 			fmt.Fprintln(os.Stderr, "start zfs-fuse:", err)
 			os.Exit(1)
 		}
-		go ResolveStalls(context.Background()) // as the agent does
+		go ResolveStalls(context.Background()) // as the Sauh node agent does
 		os.Exit(m.Run())
 	}
 	if why := missingRequirement(); why != "" {
@@ -90,7 +90,7 @@ func needZFS(t *testing.T) {
 func reexec() int {
 	runtime.LockOSThread() // Pdeathsig fires when this thread exits
 	cmd := exec.Command(os.Args[0], os.Args[1:]...)
-	cmd.Env = append(os.Environ(), inside+"=1", "TMPDIR="+scratch+"/tmp")
+	cmd.Env = append(os.Environ(), insideEnv+"=1", "TMPDIR="+scratch+"/tmp")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID, Pdeathsig: syscall.SIGKILL,
@@ -104,8 +104,8 @@ func reexec() int {
 	return cmd.ProcessState.ExitCode()
 }
 
-// private keeps later mounts out of the host. A second daemon's mounts below scratch still propagate here.
-func private() error {
+// makeMountsPrivate keeps later mounts out of the host. A second daemon's mounts below scratch still propagate here.
+func makeMountsPrivate() error {
 	if err := sys.PrivateMounts(); err != nil {
 		return err
 	}
@@ -161,7 +161,7 @@ func command(argv ...string) error {
 func secondNode(t *testing.T) *Driver {
 	t.Helper()
 	needZFS(t)
-	if os.Getenv(machine) == "" {
+	if os.Getenv(machineEnv) == "" {
 		return secondDaemon(t)
 	}
 	disk := filepath.Join(t.TempDir(), "far")
@@ -177,7 +177,7 @@ func secondDaemon(t *testing.T, env ...string) *Driver {
 	// Its pool needs another name, because ZFS identifies mounts only by name.
 	dir := filepath.Join(scratch, fmt.Sprintf("far%x", time.Now().UnixNano()))
 	cmd := exec.Command(os.Args[0])
-	cmd.Env = append(append(os.Environ(), env...), peer+"="+dir)
+	cmd.Env = append(append(os.Environ(), env...), peerEnv+"="+dir)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNS}
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -211,7 +211,7 @@ func newDataset(t *testing.T, options ...string) string {
 	t.Cleanup(func() {
 		mounts, _ := mountinfo.GetMounts(nil)
 		for _, m := range mounts {
-			if strings.HasPrefix(m.Source, name+"/") && os.Getenv(machine) == "" {
+			if strings.HasPrefix(m.Source, name+"/") && os.Getenv(machineEnv) == "" {
 				_ = unmountDir(t, m.Mountpoint) // `zfs destroy` reports what stays mounted
 			}
 		}

@@ -334,14 +334,14 @@ func TestOpenZFSCommandLines(t *testing.T) {
 		if err := step.do(); err != nil {
 			t.Fatalf("%s: %v", step.name, err)
 		}
-		if diff := cmp.Diff(step.want, plain(z.commands)); diff != "" {
+		if diff := cmp.Diff(step.want, normalizeCommands(z.commands)); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", step.name, diff)
 		}
 	}
 }
 
-// plain replaces the parts that differ between runs.
-func plain(commands []string) []string {
+// normalizeCommands replaces the parts that differ between runs.
+func normalizeCommands(commands []string) []string {
 	var all []string
 	for _, c := range commands {
 		words := strings.Fields(c)
@@ -359,7 +359,7 @@ func plain(commands []string) []string {
 }
 
 func TestTheDeviceOfANewZvolIsNotReplacedLater(t *testing.T) {
-	if os.Getenv(machine) == "" {
+	if os.Getenv(machineEnv) == "" {
 		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
 	d := driver(t, Config{Name: "store", Pool: newDataset(t), Sparse: true})
@@ -404,7 +404,7 @@ func checkFinalDevice(ctx context.Context, name string) error {
 }
 
 func TestZvolWithoutUdevLinkIsFound(t *testing.T) {
-	if os.Getenv(machine) == "" {
+	if os.Getenv(machineEnv) == "" {
 		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})

@@ -66,44 +66,44 @@ func replicateTo(t *testing.T, from *Driver, volid string, to *Driver, as, since
 
 func TestVolumeIsReplicatedInBothDirections(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles between two daemons")
-	near, far := driver(t, Config{Name: "store", Pool: pool}), secondNode(t)
+	source, target := driver(t, Config{Name: "store", Pool: pool}), secondNode(t)
 	ctx := t.Context()
-	v, err := near.Allocate(ctx, storage.Allocation{VMID: 100, Size: 8 * units.MiB})
+	v, err := source.Allocate(ctx, storage.Allocation{VMID: 100, Size: 8 * units.MiB})
 	must(t, err)
 	id, since := v.ID, ""
 	for n := range 5 {
 		now := fmt.Sprintf("rep%d", n)
-		must(t, qemuIO(t, near, id, fmt.Sprintf("write -P %d 0 1M", n+1)), near.Snapshot(ctx, id, now))
-		must(t, replicate(t, near, far, id, since, now))
+		must(t, qemuIO(t, source, id, fmt.Sprintf("write -P %d 0 1M", n+1)), source.Snapshot(ctx, id, now))
+		must(t, replicate(t, source, target, id, since, now))
 		// Data cached by reading a replica must not be visible after the next sync.
-		must(t, qemuIO(t, far, id, fmt.Sprintf("read -P %d 0 1M", n+1)))
+		must(t, qemuIO(t, target, id, fmt.Sprintf("read -P %d 0 1M", n+1)))
 		since = now
 	}
-	if err := qemuIO(t, far, id, "write -P 99 0 4k"); err == nil {
+	if err := qemuIO(t, target, id, "write -P 99 0 4k"); err == nil {
 		t.Error("a replica was written")
 	}
-	must(t, replicate(t, near, far, id, "rep3", "rep4")) // once more
-	if err := replicate(t, near, far, id, "rep1", "rep2"); !errors.Is(err, model.ErrConflict) {
+	must(t, replicate(t, source, target, id, "rep3", "rep4")) // repeating a stream is harmless
+	if err := replicate(t, source, target, id, "rep1", "rep2"); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("changes since an older snapshot: %v", err)
 	}
 
-	must(t, qemuIO(t, near, id, "write -P 50 0 1M"), near.Snapshot(ctx, id, "lost"))
-	must(t, far.Promote(ctx, id), far.Promote(ctx, id), qemuIO(t, far, id, "write -P 60 0 1M"))
-	if err := replicate(t, near, far, id, "rep4", "lost"); !errors.Is(err, model.ErrConflict) {
+	must(t, qemuIO(t, source, id, "write -P 50 0 1M"), source.Snapshot(ctx, id, "lost"))
+	must(t, target.Promote(ctx, id), target.Promote(ctx, id), qemuIO(t, target, id, "write -P 60 0 1M"))
+	if err := replicate(t, source, target, id, "rep4", "lost"); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("changes of the old owner: %v", err)
 	}
-	must(t, qemuIO(t, far, id, "read -P 60 0 1M"), far.Snapshot(ctx, id, "back"))
+	must(t, qemuIO(t, target, id, "read -P 60 0 1M"), target.Snapshot(ctx, id, "back"))
 
-	must(t, near.Demote(ctx, id, "rep4"), replicate(t, far, near, id, "rep4", "back"))
-	must(t, qemuIO(t, near, id, "read -P 60 0 1M"))
-	must(t, qemuIO(t, far, id, "write -P 61 0 1M"), far.Snapshot(ctx, id, "on"),
-		replicate(t, far, near, id, "back", "on"), qemuIO(t, near, id, "read -P 61 0 1M"))
-	if err := qemuIO(t, near, id, "write -P 99 0 4k"); err == nil {
+	must(t, source.Demote(ctx, id, "rep4"), replicate(t, target, source, id, "rep4", "back"))
+	must(t, qemuIO(t, source, id, "read -P 60 0 1M"))
+	must(t, qemuIO(t, target, id, "write -P 61 0 1M"), target.Snapshot(ctx, id, "on"),
+		replicate(t, target, source, id, "back", "on"), qemuIO(t, source, id, "read -P 61 0 1M"))
+	if err := qemuIO(t, source, id, "write -P 99 0 4k"); err == nil {
 		t.Error("the former primary volume was written although it is now a replica")
 	}
-	must(t, near.Promote(ctx, id), qemuIO(t, near, id, "write -P 70 0 1M"), near.Snapshot(ctx, id, "home"))
-	must(t, far.Demote(ctx, id, "on"), replicate(t, near, far, id, "on", "home"), qemuIO(t, far, id, "read -P 70 0 1M"))
-	must(t, near.Delete(ctx, id), far.Delete(ctx, id))
+	must(t, source.Promote(ctx, id), qemuIO(t, source, id, "write -P 70 0 1M"), source.Snapshot(ctx, id, "home"))
+	must(t, target.Demote(ctx, id, "on"), replicate(t, source, target, id, "on", "home"), qemuIO(t, target, id, "read -P 70 0 1M"))
+	must(t, source.Delete(ctx, id), target.Delete(ctx, id))
 }
 
 func TestAVolumeIsRenamedWithItsSnapshots(t *testing.T) {
@@ -184,7 +184,7 @@ func TestReplicaIsKeptUntilReplacementIsComplete(t *testing.T) {
 		t.Error("the new replica was written")
 	}
 
-	// An agent died while it was replacing this replica.
+	// An agent (Sauh's per-node service) died while it was replacing this replica.
 	aside, err := to.renameOldReplica(ctx, "vm-100-disk-0")
 	must(t, err, command("zfs", "rename", to.fullName(aside), to.fullName("sauh-part-999999-1-X")))
 	if l, err := to.Lineage(ctx, id); err != nil || !l.Replica || len(l.Marks) != 1 {

@@ -14,7 +14,7 @@ import (
 func preload(t *testing.T, name string) (library string) {
 	t.Helper()
 	needZFS(t)
-	if os.Getenv(machine) != "" {
+	if os.Getenv(machineEnv) != "" {
 		t.Skip("applies to zfs-fuse only")
 	}
 	if _, err := exec.LookPath("gcc"); err != nil {
@@ -27,8 +27,8 @@ func preload(t *testing.T, name string) (library string) {
 
 func TestCommandsSurviveADaemonThatIsPreemptedDuringAnUnmount(t *testing.T) {
 	library := preload(t, "slowclose")
-	j := &job{t: t, id: "100-0", near: node(t), far: secondDaemon(t, "LD_PRELOAD="+library)}
-	_, err := j.near.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: units.MiB})
+	j := &job{t: t, id: "100-0", source: node(t), target: secondDaemon(t, "LD_PRELOAD="+library)}
+	_, err := j.source.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: units.MiB})
 	must(t, err)
 	for pattern := 1; pattern <= 3; pattern++ { // reading the replica mounts it, and each cycle unmounts it
 		j.write(pattern)

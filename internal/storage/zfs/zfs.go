@@ -85,13 +85,15 @@ func New(cfg Config) (*Driver, error) {
 	return &Driver{cfg: cfg, run: storage.Run, devices: "/dev/zvol"}, nil
 }
 
-// Features implements storage.Driver. A pool belongs to one node, so there are no late writes.
+// Features implements storage.Driver. A pool belongs to one node, so a delayed write cannot reach a disk that another
+// node has taken over.
 func (d *Driver) Features() storage.Features { return storage.Features{} }
 
 // Formats implements storage.Formatter.
 func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Raw} }
 
-// FenceMarkerPath implements storage.Driver. There is no marker, because no other node could write it.
+// FenceMarkerPath implements storage.Driver. There is no fence marker (the file that tells a node to fence itself),
+// because no other node could write it.
 func (d *Driver) FenceMarkerPath(string) string { return "" }
 
 // call runs f under storage.CallOrAbandon, because the pool may hang.

@@ -38,11 +38,11 @@ func driver(t *testing.T, cfg Config) *Driver {
 func TestVolumesPassTheSuite(t *testing.T) {
 	needZFS(t)
 	off := func(path string) error { return unmountDir(t, filepath.Dir(path)) }
-	if os.Getenv(machine) != "" { // where volumes are zvols
+	if os.Getenv(machineEnv) != "" { // where volumes are zvols
 		off = nil
 	}
 	storagetest.Run(t, storagetest.Setup{
-		Thick:        os.Getenv(machine) != "",
+		Thick:        os.Getenv(machineEnv) != "",
 		StoresZeroes: true,
 
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
@@ -129,7 +129,7 @@ func TestVolumesSurviveDaemonRestart(t *testing.T) {
 	}
 }
 
-// The agent checks for newer snapshots before a rollback, because it stops the guest for one.
+// The agent (Sauh's per-node service) checks for newer snapshots before a rollback, because it stops the guest for one.
 func TestForeignSnapshotsAreListed(t *testing.T) {
 	d, ctx := driver(t, Config{Name: "store", Pool: newDataset(t)}), t.Context()
 	v, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: units.MiB})
@@ -161,7 +161,7 @@ func TestAPoolWithoutAMountPointIsUnavailableUntilItHasOne(t *testing.T) {
 
 func TestLeftoversOfDeadProcessAreRemoved(t *testing.T) {
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
-	// No process started at tick 1 but the first, which is this one, in its namespace.
+	// Both temporary names are stale: PID 999999 does not exist, and PID 1 (this process) did not start at tick 1.
 	must(t, command("zfs", "create", d.fullName("sauh-part-999999-1-X")),
 		command("zfs", "create", d.fullName("sauh-part-1-1-X")), command("zfs", "create", d.fullName("mine")))
 	own, err := storage.TempName()

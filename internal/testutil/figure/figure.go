@@ -22,7 +22,7 @@ import (
 // FileVariable is the environment variable that names the file to which figures are appended, as lines of JSON.
 const FileVariable = "SAUH_FIGURES"
 
-// Figure is one result.
+// Figure is one benchmark result, with its baseline and target.
 type Figure struct {
 	// Name consists of parts that are separated by slashes. Write each as a literal, so that scripts/figures can check
 	// that the figure exists without running its benchmark.
@@ -63,7 +63,7 @@ func MS(d time.Duration) float64 { return float64(d) / float64(time.Millisecond)
 // Time returns a figure in milliseconds.
 func Time(name string, d time.Duration) Figure { return Of(name, MS(d), "ms") }
 
-// Median returns the median of repetitions, with their interval. Without any, the figure is unmeasured.
+// Median returns the median of repetitions, with their minimum and maximum. Without any, the figure is unmeasured.
 func Median(name string, values []float64, unit string) Figure {
 	s, n := slices.Sorted(slices.Values(values)), len(values)
 	if n == 0 {
@@ -83,7 +83,7 @@ func Times(name string, times []time.Duration) Figure {
 	return Median(name, values, "ms")
 }
 
-// Percentile returns the duration that percent of the times do not exceed, with their interval.
+// Percentile returns the duration that percent of the times do not exceed, with their minimum and maximum.
 func Percentile(name string, times []time.Duration, percent int) Figure {
 	f := Times(name, times)
 	if f.N > 0 {
@@ -122,20 +122,20 @@ func (f Figure) Want(target string, met bool) Figure {
 
 // AtMost sets an upper limit.
 func (f Figure) AtMost(limit float64) Figure {
-	value, unit := f.judged()
+	value, unit := f.comparedValue()
 	return f.Want("≤ "+Format(limit, unit), value <= limit)
 }
 
 // AtLeast sets a lower limit.
 func (f Figure) AtLeast(limit float64) Figure {
-	value, unit := f.judged()
+	value, unit := f.comparedValue()
 	return f.Want("≥ "+Format(limit, unit), value >= limit)
 }
 
 // Within sets an upper limit for a Time without a baseline.
 func (f Figure) Within(limit time.Duration) Figure { return f.AtMost(MS(limit)) }
 
-func (f Figure) judged() (value float64, unit string) {
+func (f Figure) comparedValue() (value float64, unit string) {
 	if f.Baseline != 0 {
 		return f.Value / f.Baseline, "×"
 	}
@@ -184,7 +184,7 @@ func (f Figure) Result() string {
 			Number(float64(f.N)))
 	}
 	if f.Baseline != 0 {
-		text += fmt.Sprintf(" = %s %s", Format(f.judged()), Format(f.Baseline, f.Unit))
+		text += fmt.Sprintf(" = %s %s", Format(f.comparedValue()), Format(f.Baseline, f.Unit))
 	}
 	return text
 }

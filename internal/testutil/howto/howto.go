@@ -1,5 +1,6 @@
 // Package howto reads the shell commands of a how-to page, so that a test runs exactly what the manual tells users to
-// run. It executes nothing itself: the lab tests run the commands on a node with testLab.HowTo.
+// run. It executes nothing itself: the tests in test/lab run the commands with testLab.HowTo on a node of the lab (a
+// simulated cluster on one host).
 package howto
 
 import (

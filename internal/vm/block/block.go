@@ -1,7 +1,7 @@
 // Package block controls the block jobs, dirty bitmaps and NBD server of a QEMU process or a storage daemon. No other
 // package sends those commands.
 //
-// It keeps no state: everything is in QEMU, so a restarted agent can continue or clean up. It does not decide which
+// It keeps no state: everything is in QEMU, so a restarted agent (Sauh's per-node service) can continue or clean up. It does not decide which
 // operation may use a disk; agent/protocol/arbiter does.
 //
 // Invariant: a mirror that becomes ready has every write of the guest, on every QEMU version. Start reading with

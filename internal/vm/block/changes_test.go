@@ -36,8 +36,8 @@ func (d *daemon) newReplica() (block.Mirror, block.Changes) {
 		block.Changes{Bitmap: block.Bitmap{Node: "source", Name: "written"}, Target: "second", Socket: d.path("nbd")}
 }
 
-// plug is like open, but leaves the node's name free for another export.
-func (d *daemon) plug(node string) *nbd.Conn {
+// connectUnnamed is like open, but leaves the node's name free for another export.
+func (d *daemon) connectUnnamed(node string) *nbd.Conn {
 	ctx := d.t.Context()
 	conns := testutil.Value(d.Connect(ctx, d.path("nbd"), 1))(d.t)
 	d.t.Cleanup(func() { block.CloseAll(conns) })
@@ -53,7 +53,7 @@ func TestAReplicaCatchesUpWithABusyGuest(t *testing.T) {
 	m, changes := d.newReplica()
 	m.Version = d.conn.Version()
 	m.CatchUp = func(ctx context.Context) error { return d.CopyChanges(ctx, changes) }
-	guest := d.plug("source")
+	guest := d.connectUnnamed("source")
 	testutil.Must(t, d.Apply(ctx, changes.Bitmap.Add()))
 	for i := range int64(clusters) {
 		testutil.Must(t, guest.Write(bytes.Repeat([]byte{1}, 4096), 2*i*block.Granularity))

@@ -117,13 +117,13 @@ func TestAMirrorReportsATargetThatFailsAtOnce(t *testing.T) {
 	}
 }
 
-// hooked calls before ahead of each command, and does not send it after an error.
-type hooked struct {
+// hookedExecutor calls before ahead of each command, and does not send the command after an error.
+type hookedExecutor struct {
 	block.Executor
 	before func(command string, args any) error
 }
 
-func (h hooked) Execute(ctx context.Context, command string, args, out any) error {
+func (h hookedExecutor) Execute(ctx context.Context, command string, args, out any) error {
 	if err := h.before(command, args); err != nil {
 		return err
 	}
@@ -141,7 +141,7 @@ func TestInterruptedMirrorStartCanBeCleanedUp(t *testing.T) {
 	d, ctx := startDaemon(t), t.Context()
 	m := d.newMirror("raw")
 	for _, command := range []string{"blockdev-mirror", "job-pause", "block-job-set-speed", "job-resume"} {
-		exiting := hooked{d.conn, func(next string, _ any) error {
+		exiting := hookedExecutor{d.conn, func(next string, _ any) error {
 			if next == command {
 				return qmp.ErrClosed
 			}
@@ -166,7 +166,7 @@ func TestNoMirrorRunsWhileAnotherOneStarts(t *testing.T) {
 	second.Target = map[string]any{"driver": "null-co", "node-name": "target2"}
 	testutil.Must(t, d.AddNode(ctx, map[string]any{"driver": "null-co", "node-name": second.Source}))
 	testutil.Must(t, d.AddNode(ctx, second.Target))
-	testutil.Must(t, block.Of(hooked{d.conn, func(command string, _ any) error {
+	testutil.Must(t, block.Of(hookedExecutor{d.conn, func(command string, _ any) error {
 		job, err := d.Job(ctx, first.ID)
 		if strings.HasPrefix(command, "blockdev-") && job.Status != "" && job.Status != "paused" {
 			return fmt.Errorf("%s while the first job is %s", command, job.Status)

@@ -12,9 +12,9 @@ import (
 )
 
 // Quorum describes a synchronously replicated disk, whose writes QEMU's quorum block driver also sends to an
-// [nbd.Relay]. Its nodes are named by role: "both" is the quorum node, with the children "leg" (which leads to the
-// local image) and "relay"; "top" is above it; and "park" is a null node that is the child of "leg" while the quorum is
-// not in use. DESIGN.md shows the graph.
+// [nbd.Relay], the NBD server that forwards them to the replica. Its nodes are named by role: "both" is the quorum
+// node, with the children "leg" (which leads to the local image) and "relay"; "top" is above it; and "park" is a null
+// node that is the child of "leg" while the quorum is not in use. DESIGN.md shows the graph.
 type Quorum struct {
 	// Disk is the ID of the device, Object its QOM path, and Node the block node that it uses without replication.
 	Disk, Object, Node string

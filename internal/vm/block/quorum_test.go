@@ -24,19 +24,20 @@ import (
 
 const replicatedSize = 4 << 20
 
-var replicated = block.Quorum{Disk: "disk", Object: "/machine/peripheral/disk", Node: "image"}
+var replicatedDisk = block.Quorum{Disk: "disk", Object: "/machine/peripheral/disk", Node: "image"}
 
-// pair is a paused VM whose disk is attached to a relay, and the server of its replica.
-type pair struct {
+// replicatedVM is a paused VM whose disk is attached to a relay (the NBD server that forwards its writes), together
+// with the server of its replica.
+type replicatedVM struct {
 	*daemon
 	relay   *nbd.Relay
 	replica *qemu.ImageServer
 }
 
-func startPair(t *testing.T) *pair {
+func startReplicatedVM(t *testing.T) *replicatedVM {
 	testutil.NeedQEMU(t)
 	ctx := t.Context()
-	p := &pair{daemon: &daemon{t: t, dir: testutil.Value(os.MkdirTemp("", "block"))(t)}, relay: nbd.NewRelay()}
+	p := &replicatedVM{daemon: &daemon{t: t, dir: testutil.Value(os.MkdirTemp("", "block"))(t)}, relay: nbd.NewRelay()}
 	t.Cleanup(func() { _ = os.RemoveAll(p.dir) })
 	p.run("truncate", "-s", fmt.Sprint(replicatedSize), "local", "remote")
 	cmd := exec.CommandContext(ctx, qemu.Binary, "-S", "-nodefaults", "-display", "none", "-m", "16",
@@ -61,7 +62,7 @@ func startPair(t *testing.T) *pair {
 		}
 	}()
 	p.relay.Release()
-	testutil.Must(t, p.Attach(ctx, replicated, p.path("relay"), replicatedSize))
+	testutil.Must(t, p.Attach(ctx, replicatedDisk, p.path("relay"), replicatedSize))
 	remote := []qemu.Disk{{ID: "disk", Path: p.path("remote"), Format: storage.Raw}}
 	p.replica = testutil.Value(qemu.ServeImages(ctx, remote, p.path("replica")))(t)
 	t.Cleanup(func() { testutil.Must(t, p.replica.Stop(context.Background())) })
@@ -69,7 +70,7 @@ func startPair(t *testing.T) *pair {
 }
 
 // guest returns connections that use the disk as its device does.
-func (p *pair) guest(n int) (all []*nbd.Conn) {
+func (p *replicatedVM) guest(n int) (all []*nbd.Conn) {
 	ctx, front := p.t.Context(), block.TopNodeName("disk")
 	conns := testutil.Value(p.Connect(ctx, p.path("nbd"), n))(p.t)
 	p.t.Cleanup(func() { block.CloseAll(conns) })
@@ -80,7 +81,7 @@ func (p *pair) guest(n int) (all []*nbd.Conn) {
 	return all
 }
 
-func (p *pair) forward(timeout time.Duration) *nbd.Mirror {
+func (p *replicatedVM) forward(timeout time.Duration) *nbd.Mirror {
 	conn := testutil.Value(nbd.Dial(p.t.Context(), p.path("replica"), 1))(p.t)[0]
 	testutil.Must(p.t, nbd.Handshake(p.t.Context(), conn, "drive-disk"))
 	m := p.relay.Forward(map[string]io.ReadWriteCloser{"disk": conn}, timeout)
@@ -88,10 +89,12 @@ func (p *pair) forward(timeout time.Duration) *nbd.Mirror {
 	return m
 }
 
-func (p *pair) content(name string) []byte { return testutil.Value(os.ReadFile(p.path(name)))(p.t) }
+func (p *replicatedVM) content(name string) []byte {
+	return testutil.Value(os.ReadFile(p.path(name)))(p.t)
+}
 
 func TestWriteIsHeldAfterReplicaFailureUntilReleased(t *testing.T) {
-	p, ctx := startPair(t), t.Context()
+	p, ctx := startReplicatedVM(t), t.Context()
 	guest, m, data := p.guest(1)[0], p.forward(time.Minute), bytes.Repeat([]byte{7}, 4096)
 	testutil.Must(t, guest.Write(data, 0))
 	if !bytes.HasPrefix(p.content("remote"), data) {
@@ -121,7 +124,7 @@ func TestWriteIsHeldAfterReplicaFailureUntilReleased(t *testing.T) {
 
 	testutil.Must(t, p.Unexport(ctx, "guest"))
 	for range 2 {
-		testutil.Must(t, p.DetachRelay(ctx, replicated))
+		testutil.Must(t, p.DetachRelay(ctx, replicatedDisk))
 	}
 	if nodes := testutil.Value(p.Nodes(ctx))(t); len(nodes) != 2 {
 		t.Errorf("QEMU still has the nodes %v", nodes)
@@ -129,7 +132,7 @@ func TestWriteIsHeldAfterReplicaFailureUntilReleased(t *testing.T) {
 }
 
 func TestHeldWritesReachTheReplicaOnTheNextConnection(t *testing.T) {
-	p := startPair(t)
+	p := startReplicatedVM(t)
 	guests, data := p.guest(2), bytes.Repeat([]byte{7}, 4096)
 	ours, theirs := net.Pipe()
 	lost := p.relay.Forward(map[string]io.ReadWriteCloser{"disk": ours}, time.Minute)
@@ -152,7 +155,7 @@ func TestHeldWritesReachTheReplicaOnTheNextConnection(t *testing.T) {
 }
 
 func TestAFlushIsHeldOnlyIfItCoversAWrite(t *testing.T) {
-	p := startPair(t)
+	p := startReplicatedVM(t)
 	guest, data := p.guest(1)[0], bytes.Repeat([]byte{7}, 4096)
 	m := p.forward(time.Minute)
 	testutil.Must(t, errors.Join(guest.Write(data, 0), guest.Flush()))
@@ -186,7 +189,7 @@ func TestUnresponsiveReplicaEndsTheMirror(t *testing.T) {
 }
 
 func TestCopyNeverOverwritesConcurrentGuestWrites(t *testing.T) {
-	p, seed := startPair(t), testutil.Seed(t)
+	p, seed := startReplicatedVM(t), testutil.Seed(t)
 	conns := p.guest(5)
 	reader, writers := conns[0], conns[1:]
 	old := bytes.Repeat([]byte{1}, nbd.MaxRequest)
@@ -206,7 +209,8 @@ func TestCopyNeverOverwritesConcurrentGuestWrites(t *testing.T) {
 				if i == 100 {
 					halfway <- struct{}{}
 				}
-				sector := int64(random.IntN(nbd.MaxRequest/512/len(writers))*len(writers) + n) // its own
+				// no other writer uses this sector
+				sector := int64(random.IntN(nbd.MaxRequest/512/len(writers))*len(writers) + n)
 				if err := guest.Write(bytes.Repeat([]byte{byte(2 + i)}, 512), sector*512); err != nil {
 					t.Error(err)
 				}

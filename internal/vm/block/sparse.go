@@ -61,7 +61,7 @@ func (m Monitor) canMirrorSparsely(ctx context.Context, j Mirror) (bool, error) 
 		}
 		size = nodes[i].Image.Size
 	}
-	if err := m.RemoveNode(ctx, scanNode); err != nil { // left by an agent that exited during a trial scan
+	if err := m.RemoveNode(ctx, scanNode); err != nil { // left by a Sauh node agent that exited during a trial scan
 		return false, err
 	}
 	null := map[string]any{"driver": "null-co", "node-name": scanNode, "size": size}

@@ -69,7 +69,7 @@ func TestAMirrorSkipsHolesOnlyIfThatIsSafe(t *testing.T) {
 					}
 				}
 			})
-			watched := block.Of(hooked{d.conn, func(command string, args any) error {
+			watched := block.Of(hookedExecutor{d.conn, func(command string, args any) error {
 				if text := fmt.Sprint(args); command == "blockdev-mirror" && strings.Contains(text, "target:target") &&
 					strings.Contains(text, "sync:top") {
 					if skipped = true; !c.skips {

@@ -39,7 +39,7 @@ func blockVolume(t *testing.T) string {
 }
 
 func TestACDOnABlockDeviceCanBeRead(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	path := blockVolume(t)
 	content := bytes.Repeat([]byte{0x5a}, 2048)
 	testutil.Must(t, WriteImage(t.Context(), path, storage.Raw, content, filepath.Join(b.runDir, "passing")))
@@ -67,7 +67,7 @@ func TestACDOnABlockDeviceCanBeRead(t *testing.T) {
 }
 
 // refuseLinks puts a swtpm into the PATH that refuses a link as its state, as newer versions do.
-func refuseLinks(t *testing.T, b bench) {
+func refuseLinks(t *testing.T, b testbed) {
 	t.Helper()
 	script := fmt.Sprintf("#!/bin/sh\nfor a; do test -L \"${a#backend-uri=file://}\" && "+
 		"echo 'swtpm: Could not open file' >&2 && exit 1; done\nPATH='%s' exec swtpm \"$@\"\n", os.Getenv("PATH"))
@@ -76,7 +76,7 @@ func refuseLinks(t *testing.T, b bench) {
 }
 
 func TestATPMOpensItsStateInAFileAndOnABlockDevice(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.withTPM(t, 100)
 	refuseLinks(t, b)
 	_, err := Start(t.Context(), s, b.group(100)) // a name with a comma needs the link
@@ -98,7 +98,7 @@ func TestATPMOpensItsStateInAFileAndOnABlockDevice(t *testing.T) {
 
 func TestSecureBootFirmwareWritesItsVariablesToProtectedFlashOnABlockDevice(t *testing.T) {
 	testutil.Slow(t, "boots UEFI firmware")
-	b := newBench(t)
+	b := newTestbed(t)
 	template, err := os.ReadFile(VariablesTemplate(pveconf.EFIDisk{Type: "4m", PreEnrolledKeys: true}))
 	if err != nil {
 		t.Skip("needs the package ovmf: ", err)

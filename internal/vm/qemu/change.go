@@ -170,7 +170,8 @@ func (s Spec) hotpluggable(id string) bool {
 	if s.NoACPI || !slices.Contains([]string{"virtio", "scsi", "net"}, family) {
 		return false // hotplug needs ACPI, and IDE and SATA do not support it
 	}
-	// The early layouts let QEMU choose some PCI addresses, which would then differ after a migration.
+	// The early device layouts (see layout.go) let QEMU choose some PCI addresses, which would then differ after a
+	// migration.
 	for _, p := range parts {
 		bus := p.Argument.text("bus")
 		if p.Kind == KindDevice && p.Argument.text("addr") == "" && !strings.HasPrefix(bus, "scsihw") &&

@@ -250,7 +250,8 @@ func (s *Spec) addNICs(g *pveconf.Guest, r Resolver) error {
 		if c.Queues > 1 && n.Queues == 0 {
 			s.addNote("%s: queues has no effect on this NIC model: use virtio", n.ID)
 		}
-		n.Isolated = n.Bridge == "" && g.Lock() == pveconf.LockCreate // the guest of a boot test
+		// a temporary guest that tests whether a backup boots
+		n.Isolated = n.Bridge == "" && g.Lock() == pveconf.LockCreate
 		s.NICs = append(s.NICs, n)
 	}
 	return nil

@@ -183,7 +183,7 @@ func (a target) attack(t *testing.T, user uint32) (succeeded []string) {
 }
 
 func TestConfinementBlocksAttacks(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	victim := b.start(t, b.spec(100))
 	other := b.spec(101)
 	other.Disks[0].Path = filepath.Join(b.runDir, "101.raw")
@@ -249,7 +249,7 @@ func wantConfined(t *testing.T, p *Process) {
 }
 
 func TestGuestOfOlderVersionRunsAsRoot(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.spec(100)
 	s.User = 0 // an older version's Spec has no user
 	if err := os.Chmod(b.runDir, 0o700); err != nil {
@@ -267,7 +267,7 @@ func TestGuestOfOlderVersionRunsAsRoot(t *testing.T) {
 
 // This happens with a directory that others cannot search, or a server that does not allow chown.
 func TestADiskThatCannotBeOpenedByNameIsInherited(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	if err := os.Chmod(b.runDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -291,7 +291,7 @@ func TestADiskThatCannotBeOpenedByNameIsInherited(t *testing.T) {
 }
 
 func TestGuestOwnsOnlyWritableImages(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	iso, secretISO := filepath.Join(b.runDir, "a.iso"), filepath.Join(b.runDir, "b.iso")
 	if err := errors.Join(os.WriteFile(iso, make([]byte, 1<<20), 0o644),
 		os.WriteFile(secretISO, make([]byte, 1<<20), 0o600)); err != nil {

@@ -15,10 +15,10 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-const pluggable = "cores: 2\nsockets: 2\nhotplug: cpu,memory\nnuma: 1\nkvm: 0\n"
+const hotplugConfig = "cores: 2\nsockets: 2\nhotplug: cpu,memory\nnuma: 1\nkvm: 0\n"
 
-// walk changes s step by step and returns the devices by which the steps differ.
-func walk(t *testing.T, s Spec, step func(Spec) (Spec, string, error)) (Spec, []string) {
+// applySteps changes s step by step and returns the devices by which the steps differ.
+func applySteps(t *testing.T, s Spec, step func(Spec) (Spec, string, error)) (Spec, []string) {
 	t.Helper()
 	var ids []string
 	for {
@@ -37,16 +37,16 @@ func walk(t *testing.T, s Spec, step func(Spec) (Spec, string, error)) (Spec, []
 }
 
 func TestResizedVMEqualsFreshlyStartedVM(t *testing.T) {
-	small, err := fromText(t, pluggable+"vcpus: 1\nmemory: 1024\n")
+	small, err := fromText(t, hotplugConfig+"vcpus: 1\nmemory: 1024\n")
 	if err != nil {
 		t.Fatal(err)
 	}
-	big, err := fromText(t, pluggable+"memory: 2560\n")
+	big, err := fromText(t, hotplugConfig+"memory: 2560\n")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s, cpus := walk(t, small, func(s Spec) (Spec, string, error) { return s.NextCPUStep(4) })
-	s, modules := walk(t, s, func(s Spec) (Spec, string, error) { return s.NextMemoryStep(2560) })
+	s, cpus := applySteps(t, small, func(s Spec) (Spec, string, error) { return s.NextCPUStep(4) })
+	s, modules := applySteps(t, s, func(s Spec) (Spec, string, error) { return s.NextMemoryStep(2560) })
 	if diff := cmp.Diff(big, s); diff != "" {
 		t.Errorf("grown (-want +got):\n%s", diff)
 	}
@@ -54,8 +54,8 @@ func TestResizedVMEqualsFreshlyStartedVM(t *testing.T) {
 		append(cpus, modules...)); diff != "" {
 		t.Errorf("plugged in (-want +got):\n%s", diff)
 	}
-	s, modules = walk(t, s, func(s Spec) (Spec, string, error) { return s.NextMemoryStep(1024) })
-	s, cpus = walk(t, s, func(s Spec) (Spec, string, error) { return s.NextCPUStep(1) })
+	s, modules = applySteps(t, s, func(s Spec) (Spec, string, error) { return s.NextMemoryStep(1024) })
+	s, cpus = applySteps(t, s, func(s Spec) (Spec, string, error) { return s.NextCPUStep(1) })
 	if diff := cmp.Diff(small, s); diff != "" {
 		t.Errorf("shrunk again (-want +got):\n%s", diff)
 	}
@@ -77,17 +77,17 @@ func TestDIMMSizeGrowsWithMemory(t *testing.T) {
 
 func TestCheckSizesRejectsInvalidSizes(t *testing.T) {
 	for text, want := range map[string]string{
-		"vcpus: 3\ncores: 2\n":                    "vcpus: 3 vCPUs exceed the maximum of 2",
-		pluggable + "memory: 512\n":               "512 MiB is below the minimum: use 1024 or more",
-		pluggable + "memory: 1300\n":              "1300 MiB is not a whole number of DIMMs: use 1024 or 1536",
-		pluggable + "memory: 1048576\n":           "the CPU supports at most 524288 MiB",
-		pluggable + "numa0: cpus=0-3\n":           "incompatible with a fixed memory layout in numa0",
-		pluggable + "hugepages: 1024\n":           "incompatible with hugepages",
-		pluggable + "acpi: 0\n":                   "requires ACPI",
-		pluggable + "memory: 2048\n":              "",
-		"hotplug: memory\nmemory: 300\n":          "", // memory hotplug needs numa
-		pluggable + "cpu: host\n":                 "512 MiB is below the minimum",
-		pluggable + "cpu: host\nmemory: 262144\n": "at most",
+		"vcpus: 3\ncores: 2\n":                        "vcpus: 3 vCPUs exceed the maximum of 2",
+		hotplugConfig + "memory: 512\n":               "512 MiB is below the minimum: use 1024 or more",
+		hotplugConfig + "memory: 1300\n":              "1300 MiB is not a whole number of DIMMs: use 1024 or 1536",
+		hotplugConfig + "memory: 1048576\n":           "the CPU supports at most 524288 MiB",
+		hotplugConfig + "numa0: cpus=0-3\n":           "incompatible with a fixed memory layout in numa0",
+		hotplugConfig + "hugepages: 1024\n":           "incompatible with hugepages",
+		hotplugConfig + "acpi: 0\n":                   "requires ACPI",
+		hotplugConfig + "memory: 2048\n":              "",
+		"hotplug: memory\nmemory: 300\n":              "", // memory hotplug needs numa
+		hotplugConfig + "cpu: host\n":                 "512 MiB is below the minimum",
+		hotplugConfig + "cpu: host\nmemory: 262144\n": "at most",
 	} {
 		g, err := pveconf.ParseGuest([]byte(text))
 		if err != nil {
@@ -165,9 +165,9 @@ func sizesOf(t *testing.T, p *Process) string {
 
 // Uses a real QEMU without an OS: the VM grows, migrates, and shrinks on the target.
 func TestVMGrowsMigratesAndShrinks(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	g, err := pveconf.ParseGuest(
-		[]byte(pluggable + "vcpus: 1\nmemory: 1024\nvirtio0: nas:100/a.raw\nscsi1: nas:100/b.raw\nscsihw: " +
+		[]byte(hotplugConfig + "vcpus: 1\nmemory: 1024\nvirtio0: nas:100/a.raw\nscsi1: nas:100/b.raw\nscsihw: " +
 			"virtio-scsi-pci\nvga: none\n"),
 	)
 	if err != nil {
@@ -204,11 +204,11 @@ func TestVMGrowsMigratesAndShrinks(t *testing.T) {
 		t.Errorf("the VM does not match its Spec: %v", err)
 	}
 	has := sizesOf(t, p)
-	there := elsewhere(t, b, p.Spec())
+	there := startTarget(t, b, p.Spec())
 	if diff := cmp.Diff(has, sizesOf(t, there)); diff != "" {
 		t.Errorf("the target (-source +target):\n%s", diff)
 	}
-	move(t, p, there)
+	migrateGuest(t, p, there)
 	if err := p.Quit(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -131,7 +131,7 @@ func TestWorkaroundsFollowTheVersionAndChangeNothingElse(t *testing.T) {
 }
 
 func TestOnlyTheFirstIOLimitPausesAGuestWithAnIOThread(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.spec(100) // without a version, so that it keeps its I/O thread
 	s.Paused, s.Disks[0].IOThread = false, true
 	p := b.start(t, s)
@@ -152,7 +152,7 @@ func TestOnlyTheFirstIOLimitPausesAGuestWithAnIOThread(t *testing.T) {
 		t.Errorf("events (-want +got):\n%s", diff)
 	}
 
-	// An agent is killed during the pause.
+	// An agent (Sauh's per-node service) is killed during the pause.
 	testutil.Must(t, p.recordLimitPaused(true))
 	testutil.Must(t, p.Execute(t.Context(), "stop", nil, nil))
 	p.Close()

@@ -46,7 +46,7 @@ func DryRun(ctx context.Context, s Spec) error {
 		return err
 	}
 	if s.Extra = nil; len(args) > 0 {
-		if without, err := buildMachine(ctx, s); without == "" && err == nil {
+		if before, err := buildMachine(ctx, s); before == "" && err == nil {
 			return model.Errorf(model.ErrInvalid, "args: QEMU refuses them on this node: %s; change or remove them",
 				refusal)
 		}

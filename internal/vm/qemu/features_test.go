@@ -36,7 +36,7 @@ func TestFeaturesAreParsedFromQEMUOutput(t *testing.T) {
 }
 
 func TestCPUFeaturesUseQEMUNames(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.spec(model.VMID(100))
 	for _, features := range [][]string{cpu.Of(cpu.Floor), nil} {
 		s.CPU = "max"
@@ -70,7 +70,7 @@ func TestCPUFeaturesUseQEMUNames(t *testing.T) {
 }
 
 func TestGuestReportsCPUFeaturesAndDirtyRate(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	offers, err := OfferedFeatures(t.Context(), TCG)
 	if err != nil {
 		t.Fatal(err)

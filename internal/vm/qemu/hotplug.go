@@ -72,8 +72,8 @@ func isQMPError(err error) bool {
 	return errors.As(err, &refusal)
 }
 
-// plug adds the parts of a device. without is the Spec before the change.
-func (p *Process) plug(ctx context.Context, without, next Spec, id string) error {
+// plug adds the parts of a device. before is the Spec before the change.
+func (p *Process) plug(ctx context.Context, before, next Spec, id string) error {
 	if err := p.saveSpec(next, id); err != nil {
 		return err
 	}
@@ -89,10 +89,10 @@ func (p *Process) plug(ctx context.Context, without, next Spec, id string) error
 		if undoErr := p.remove(ctx, parts[:i]); undoErr != nil {
 			return errors.Join(err, undoErr)
 		}
-		return errors.Join(err, p.saveSpec(without, ""))
+		return errors.Join(err, p.saveSpec(before, ""))
 	}
 	configure := func() error { return p.apply(ctx, next.settingsOf(id)) }
-	if err := p.pauseForFirstIOLimit(ctx, without, next, id, configure); err != nil {
+	if err := p.pauseForFirstIOLimit(ctx, before, next, id, configure); err != nil {
 		return err
 	}
 	return p.saveSpec(next, "")
@@ -347,7 +347,7 @@ func (p *Process) changeMedium(ctx context.Context, d Disk) error {
 	return p.apply(ctx, steps)
 }
 
-// Reconcile makes the VM and its Spec agree. It finishes or rolls back a change that a killed agent began, and removes
+// Reconcile makes the VM and its Spec agree. It finishes or rolls back a change that a killed agent (Sauh's per-node service) began, and removes
 // the backends of devices that the guest released late. It never plugs a device. It returns *DeviceNotReleasedError or
 // the errors of Execute.
 func (p *Process) Reconcile(ctx context.Context) error {

@@ -18,7 +18,7 @@ import (
 )
 
 // image creates another disk image.
-func (b bench) image(t *testing.T, name string) string {
+func (b testbed) image(t *testing.T, name string) string {
 	t.Helper()
 	path := filepath.Join(b.runDir, name)
 	if err := errors.Join(os.WriteFile(path, nil, 0o600), os.Truncate(path, 1<<20)); err != nil {
@@ -33,9 +33,9 @@ func extraDisk(id, path string) Disk {
 	}
 }
 
-// After a change, the VM equals a freshly started one, and a restarted agent knows the plugged devices.
+// After a change, the VM equals a freshly started one, and a restarted agent (Sauh's per-node service) knows the plugged devices.
 func TestDiskAndNICHotplug(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.spec(100)
 	s.Machine, s.SCSIController = withLayout("pc"), "virtio-scsi-pci"
 	p := b.start(t, s)
@@ -75,7 +75,7 @@ func TestDiskAndNICHotplug(t *testing.T) {
 }
 
 func TestRefusedChangeLeavesVMUnchanged(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.spec(100)
 	s.Machine = withLayout("pc")
 	p := b.start(t, s)
@@ -99,7 +99,7 @@ func TestRefusedChangeLeavesVMUnchanged(t *testing.T) {
 
 func TestUnreleasedDeviceIsCleanedUpLater(t *testing.T) {
 	t.Parallel() // mostly waits for releaseTimeout
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.spec(100)
 	s.Machine = withLayout("pc")
 	s = s.WithDisk(extraDisk("virtio1", b.image(t, "one.raw")))
@@ -133,7 +133,7 @@ func TestUnreleasedDeviceIsCleanedUpLater(t *testing.T) {
 
 // Reconcile repairs the state left by an agent that died at any QMP command of a change.
 func TestReconcileRepairsInterruptedChange(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.spec(100)
 	s.Machine, s.SCSIController = withLayout("pc"), "virtio-scsi-pci"
 	p := b.start(t, s)
@@ -191,7 +191,7 @@ func blockNodes(t *testing.T, p *Process) []string {
 }
 
 func TestCDIsChangedAndEjected(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.spec(100)
 	s.Machine, s.SCSIController = withLayout("pc"), "virtio-scsi-pci"
 	disc := func(name string) Disk {

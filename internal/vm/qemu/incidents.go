@@ -21,10 +21,10 @@ const (
 	resetPoll = 10 * time.Millisecond
 )
 
-// Follow calls report for each of the guest's incidents, in order, until ctx is done, the process exits or p is closed.
-// It reports the guest's status first, and again after each reconnection, because events may have been missed. If the
-// guest is paused by an I/O error, it also reports that error again. report must not block for long. Follow leaves no
-// goroutine running.
+// Follow calls report for each of the guest's incidents (events that concern its health, such as a panic or an I/O
+// error), in order, until ctx is done, the process exits or p is closed. It reports the guest's status first, and again
+// after each reconnection, because events may have been missed. If the guest is paused by an I/O error, it also reports
+// that error again. report must not block for long. Follow leaves no goroutine running.
 func (p *Process) Follow(ctx context.Context, report func(health.Incident)) {
 	for p.Running() && ctx.Err() == nil {
 		if errors.Is(p.follow(ctx, report), os.ErrClosed) {

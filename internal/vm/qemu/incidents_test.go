@@ -48,15 +48,15 @@ func fakeProcess(t *testing.T) (*Process, *qmptest.QEMU) {
 	return p, q
 }
 
-// followed collects incidents until the test ends.
-type followed struct {
+// incidentRecorder collects incidents until the test ends.
+type incidentRecorder struct {
 	mu   sync.Mutex
 	seen []health.Incident
 }
 
-func follow(t *testing.T, p *Process) *followed {
+func follow(t *testing.T, p *Process) *incidentRecorder {
 	t.Helper()
-	f := &followed{}
+	f := &incidentRecorder{}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -71,14 +71,14 @@ func follow(t *testing.T, p *Process) *followed {
 	return f
 }
 
-func (f *followed) all() []health.Incident {
+func (f *incidentRecorder) all() []health.Incident {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Clone(f.seen)
 }
 
 // want waits until exactly these incidents were reported.
-func (f *followed) want(t *testing.T, want ...health.Incident) {
+func (f *incidentRecorder) want(t *testing.T, want ...health.Incident) {
 	t.Helper()
 	diff := func() string {
 		return cmp.Diff(want, f.all(), cmpopts.IgnoreFields(health.Incident{}, "Time"))
@@ -220,7 +220,7 @@ func TestMigratingGuestIsNotReset(t *testing.T) {
 }
 
 func TestResetOfRealGuestIsReported(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.spec(100)
 	s.Machine, s.Paused, s.GuestAgent = "pc+sauh1", false, true
 	s.Extra = []string{"-boot", "reboot-timeout=-1"} // or the firmware resets the empty guest every second

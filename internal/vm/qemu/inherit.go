@@ -229,7 +229,7 @@ func openFlags(node map[string]any, readOnly bool) int {
 
 // grantAccess gives a guest's user access to the file at path, and returns the path for QEMU to open. The user becomes
 // the owner of a writable regular file, so that QEMU can reopen it. A file that the user still cannot open is
-// inherited. grantAccess returns an error for a block device that even the agent cannot open.
+// inherited. grantAccess returns an error for a block device that even the agent (Sauh's per-node service) cannot open.
 func grantAccess(
 	ctx context.Context, user uint32, path string, flags int, inherit func(*os.File) (string, error),
 ) (string, error) {

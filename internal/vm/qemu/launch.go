@@ -22,7 +22,7 @@ import (
 // maxOutput is how many bytes of QEMU's output are kept.
 const maxOutput = 64 << 10
 
-// child is a QEMU process that this agent started. If the agent restarts, it adopts the process, but is no longer its
+// child is a QEMU process that this agent (Sauh's per-node service) started. If the agent restarts, it adopts the process, but is no longer its
 // parent.
 type child struct {
 	cmd *exec.Cmd

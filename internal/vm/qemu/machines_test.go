@@ -133,7 +133,7 @@ func TestEachConfigurationStartsAndMigrates(t *testing.T) {
 	if !inNetwork(t) {
 		return
 	}
-	b := newBench(t)
+	b := newTestbed(t)
 	for name, g := range machines(t) {
 		t.Run(name, func(t *testing.T) {
 			s, err := FromConfig(t.Context(), 100, g, b.runDir, TCG, thisNode{t, b.runDir})
@@ -150,7 +150,7 @@ func TestEachConfigurationStartsAndMigrates(t *testing.T) {
 				s.MemoryMiB = 128
 			}
 			s.Paused = true
-			networkOf(t, s)
+			createNetwork(t, s)
 			p, err := Start(t.Context(), s, b.group(100))
 			if err != nil {
 				t.Fatal(err)
@@ -159,8 +159,8 @@ func TestEachConfigurationStartsAndMigrates(t *testing.T) {
 			if s.Display {
 				wantVNCGreeting(t, s)
 			}
-			there := elsewhere(t, b, s)
-			move(t, p, there)
+			there := startTarget(t, b, s)
+			migrateGuest(t, p, there)
 			for _, p := range []*Process{p, there} {
 				if err := errors.Join(p.Quit(t.Context()), p.Cleanup()); err != nil {
 					t.Error(err)
@@ -170,8 +170,8 @@ func TestEachConfigurationStartsAndMigrates(t *testing.T) {
 	}
 }
 
-// elsewhere starts a migration target for s, as another node would.
-func elsewhere(t *testing.T, b bench, s Spec) *Process {
+// startTarget starts a migration target for s, as another node would.
+func startTarget(t *testing.T, b testbed, s Spec) *Process {
 	t.Helper()
 	dir := filepath.Join(b.runDir, "there")
 	to, err := Relocate(t.Context(), s, dir, TCG, thisNode{t, b.runDir})
@@ -184,7 +184,7 @@ func elsewhere(t *testing.T, b bench, s Spec) *Process {
 			to.NICs[i].Tap += "b"
 		}
 	}
-	networkOf(t, to)
+	createNetwork(t, to)
 	group := filepath.Join(b.cgroup, "there")
 	if err := sys.Cgroup(group).Create(); err != nil {
 		t.Fatal(err)
@@ -242,8 +242,8 @@ func inNetwork(t *testing.T) bool {
 	return false
 }
 
-// networkOf creates the bridges and taps for the NICs of s.
-func networkOf(t *testing.T, s Spec) {
+// createNetwork creates the bridges and taps for the NICs of s.
+func createNetwork(t *testing.T, s Spec) {
 	t.Helper()
 	if !slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Tap != "" }) {
 		return

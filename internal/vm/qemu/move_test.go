@@ -16,12 +16,12 @@ import (
 
 // Both processes have the image open, and only the one that runs the guest holds its lock.
 func TestMigrationTransfersImageLock(t *testing.T) {
-	t.Run("opened by name", func(t *testing.T) { moveOneImage(t, 0o711) })
-	t.Run("inherited", func(t *testing.T) { moveOneImage(t, 0o700) })
+	t.Run("opened by name", func(t *testing.T) { migrateWithSharedImage(t, 0o711) })
+	t.Run("inherited", func(t *testing.T) { migrateWithSharedImage(t, 0o700) })
 }
 
-func moveOneImage(t *testing.T, mode os.FileMode) {
-	b := newBench(t)
+func migrateWithSharedImage(t *testing.T, mode os.FileMode) {
+	b := newTestbed(t)
 	if err := os.Chmod(b.runDir, mode); err != nil {
 		t.Fatal(err)
 	}
@@ -45,7 +45,7 @@ func moveOneImage(t *testing.T, mode os.FileMode) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { target.Close() })
-	move(t, source, target)
+	migrateGuest(t, source, target)
 	if err := target.Continue(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -59,8 +59,8 @@ func moveOneImage(t *testing.T, mode os.FileMode) {
 	wantKind(t, err, model.ErrBusy, "in use")
 }
 
-// move migrates a guest from source to target.
-func move(t *testing.T, source, target *Process) {
+// migrateGuest migrates a guest from source to target.
+func migrateGuest(t *testing.T, source, target *Process) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -99,9 +99,9 @@ func sizeOf(t *testing.T, p *Process, node string) int64 {
 	return size
 }
 
-// A volume group and ZFS round sizes up.
+// LVM and ZFS round sizes up.
 func TestADiskMovesToALongerVolume(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	p := b.start(t, b.spec(100))
 	longer := filepath.Join(b.runDir, "longer.raw")
 	if err := errors.Join(os.WriteFile(longer, nil, 0o600), os.Truncate(longer, 20<<20)); err != nil {
@@ -136,7 +136,7 @@ func TestADiskMovesToALongerVolume(t *testing.T) {
 }
 
 func TestTheEFIDiskOfALinkedCloneMovesWithTheDataOfItsBase(t *testing.T) {
-	b, ctx := newBench(t), t.Context()
+	b, ctx := newTestbed(t), t.Context()
 	s, from := b.spec(100), qcow2Disk(t, b.runDir, true)
 	from.ID, from.Bytes = efiDisk, 512<<10
 	s.Disks = append(s.Disks, from)

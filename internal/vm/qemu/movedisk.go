@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// Move is a live move of a disk to another image. It is stored in the state file, so that a restarted agent can finish
+// Move is a live move of a disk to another image. It is stored in the state file, so that a restarted agent (Sauh's per-node service) can finish
 // or undo it.
 type Move struct {
 	// To is the disk after the move.
@@ -21,7 +21,7 @@ type Move struct {
 }
 
 // Synchronizing is the status of a move between block.Running and block.Ready: the mirror is write-blocking, but the
-// images are not yet identical.
+// images are not yet identical. Its value keeps an older word.
 const Synchronizing = "following"
 
 // WithImage returns d with another image, and with node names that do not collide with d's.

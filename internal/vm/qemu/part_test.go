@@ -27,7 +27,7 @@ func TestAnArgumentIsTheSameAsTextAndAsJSON(t *testing.T) {
 
 // Migration requires that a hotplugged device has the same address as at a start.
 func TestHotpluggedDeviceHasSameAddressAsAtStart(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	for _, c := range []struct{ machine, scsihw string }{
 		{"pc", scsiSingle}, {"pc", "lsi"}, {"q35", "virtio-scsi-pci"},
 	} {

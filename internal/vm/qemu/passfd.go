@@ -9,7 +9,7 @@ import (
 
 // GiveDirectory passes QEMU an open directory that its user cannot reach by path, and returns the path under which QEMU
 // can open files in it. The path is valid until RevokeDirectory is called with the same label. QEMU may also close the
-// directory when no agent is connected.
+// directory when no agent (Sauh's per-node service) is connected.
 func (p *Process) GiveDirectory(ctx context.Context, dir *os.File, label string) (string, error) {
 	given, err := p.passFile(ctx, dir, map[string]string{"opaque": label})
 	if err != nil {

@@ -20,7 +20,8 @@ const (
 	PriorityLow
 )
 
-// HighPriorityNice is the nice value of PriorityHigh. It ranks below the agent, which renews the lease for all guests.
+// HighPriorityNice is the nice value of PriorityHigh. It ranks below the agent (Sauh's per-node service), which must
+// renew the node's HA lease in time for all guests.
 const HighPriorityNice = -15
 
 // savedWeightMark is the cgroup mark (an extended attribute) that stores the weight from before a priority change, so

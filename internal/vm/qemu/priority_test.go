@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// weighted is a directory that looks like a cgroup with the cpu controller.
-func weighted(t *testing.T, weight string) sys.Cgroup {
+// fakeCPUCgroup returns a directory that looks like a cgroup with the cpu controller.
+func fakeCPUCgroup(t *testing.T, weight string) sys.Cgroup {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "cpu.weight"), []byte(weight+"\n"), 0o600); err != nil {
@@ -24,7 +24,7 @@ func weighted(t *testing.T, weight string) sys.Cgroup {
 }
 
 func TestWeightIsRestoredAfterTwoChanges(t *testing.T) {
-	group := weighted(t, "250")
+	group := fakeCPUCgroup(t, "250")
 	for _, step := range []struct{ set, want int }{
 		{0, 250}, // never changed: stays
 		{10000, 10000},
@@ -48,7 +48,7 @@ func TestSetWeightIgnoresCgroupWithoutCPUController(t *testing.T) {
 }
 
 func TestWeightChangeOutlastsTemporaryPriority(t *testing.T) {
-	group := weighted(t, "100")
+	group := fakeCPUCgroup(t, "100")
 	if err := os.WriteFile(filepath.Join(string(group), "cpu.max"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}

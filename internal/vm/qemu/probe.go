@@ -101,7 +101,8 @@ func WatchAccel(ctx context.Context, runDir string, undecided func(reason string
 }
 
 // ShareAccel copies the result that [ProbeAccel] has cached in from during this boot, if any, to the directory to. It
-// is for an agent on this kernel that sees another boot ID, as on a lab node, which then need not probe again.
+// is for an agent (Sauh's per-node service) on this kernel that sees another boot ID, as on a node of the lab (a
+// simulated cluster on one host), which then need not probe again.
 func ShareAccel(from, to, bootID string) error {
 	own, err := sys.BootID()
 	if err != nil {

@@ -30,7 +30,7 @@ const (
 	maxCPUSample = 4 * probeInterval
 )
 
-// bootOutcome is how a boot of the probe guest ended.
+// bootOutcome is how a boot of the probe guest, the tiny guest that tests an accelerator, ended.
 type bootOutcome int
 
 const (
@@ -122,7 +122,7 @@ func probeCommand(ctx context.Context, accel, disk, steps string) *exec.Cmd {
 		"-blockdev", asJSON(Argument{{"driver", "file"}, {"node-name", "disk"}, {"filename", disk}}),
 		"-blockdev", asJSON(Argument{{"driver", "raw"}, {"node-name", "fmt"}, {"file", "disk"}}),
 		"-device", "virtio-blk-pci,drive=fmt,bootindex=1")
-	// The probe dies with the agent. In its own session it has a guest's scheduling weight: in the agent's (see
+	// The probe dies with the agent (Sauh's per-node service). In its own session it has a guest's scheduling weight: in the agent's (see
 	// sys.SetSessionNice), a spinning probe would starve the guests.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 	return cmd

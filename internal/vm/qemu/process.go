@@ -65,7 +65,7 @@ type Facts struct {
 }
 
 // watch returns a Process for the process that st names. conn is its monitor connection, or nil if there is none yet. c
-// is nil unless this agent is the parent.
+// is nil unless this agent (Sauh's per-node service) is the parent.
 func watch(st state, conn *qmp.Conn, c *child) (*Process, error) {
 	facts := st.Facts
 	pidfd, err := sys.OpenPidFD(facts.PID)
@@ -369,7 +369,7 @@ func killCgroup(ctx context.Context, dir string) error {
 }
 
 // Cleanup removes the files and the cgroup of an exited process. It is idempotent, and returns model.ErrBusy while the
-// process runs. The caller must first remove the guard's protection from the cgroup.
+// process runs. The caller must first unregister the cgroup from the guard (the node's self-fencing daemon).
 func (p *Process) Cleanup() error {
 	if p.Running() {
 		return model.Errorf(model.ErrBusy, "guest %s is still running as process %d", p.vmid, p.facts.PID)

@@ -23,12 +23,12 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// bench provides a run directory, a cgroup and a disk for real QEMU processes.
-type bench struct {
+// testbed provides a run directory, a cgroup and a disk for real QEMU processes.
+type testbed struct {
 	runDir, cgroup, disk string
 }
 
-func newBench(t *testing.T) bench {
+func newTestbed(t *testing.T) testbed {
 	t.Helper()
 	if !testutil.Privileged() {
 		t.Skip("needs root")
@@ -38,7 +38,7 @@ func newBench(t *testing.T) bench {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := bench{runDir: runDir, cgroup: testCgroup(t, filepath.Base(runDir)), disk: filepath.Join(runDir, "disk.raw")}
+	b := testbed{runDir: runDir, cgroup: testCgroup(t, filepath.Base(runDir)), disk: filepath.Join(runDir, "disk.raw")}
 	t.Cleanup(func() { os.RemoveAll(runDir) })
 	if err := errors.Join(os.Chmod(runDir, 0o711), // like a storage directory
 		os.WriteFile(b.disk, nil, 0o600), os.Truncate(b.disk, 16<<20)); err != nil {
@@ -69,7 +69,7 @@ func testCgroup(t *testing.T, name string) string {
 	return string(group)
 }
 
-func (b bench) spec(id model.VMID) Spec {
+func (b testbed) spec(id model.VMID) Spec {
 	return Spec{
 		VMID: id, Name: "bench", RunDir: b.runDir, User: id.User(), Accel: TCG, Machine: "pc", CPU: "qemu64",
 		Sockets: 1, Cores: 1,
@@ -84,7 +84,7 @@ func (b bench) spec(id model.VMID) Spec {
 }
 
 // group creates a guest's cgroup, as the caller of Start must.
-func (b bench) group(id model.VMID) string {
+func (b testbed) group(id model.VMID) string {
 	dir := filepath.Join(b.cgroup, id.String())
 	if err := sys.Cgroup(dir).Create(); err != nil {
 		panic(err)
@@ -92,7 +92,7 @@ func (b bench) group(id model.VMID) string {
 	return dir
 }
 
-func (b bench) start(t *testing.T, s Spec) *Process {
+func (b testbed) start(t *testing.T, s Spec) *Process {
 	t.Helper()
 	p, err := Start(t.Context(), s, b.group(s.VMID))
 	if err != nil {
@@ -102,7 +102,7 @@ func (b bench) start(t *testing.T, s Spec) *Process {
 	return p
 }
 
-func (b bench) adopt(t *testing.T, id model.VMID) *Process {
+func (b testbed) adopt(t *testing.T, id model.VMID) *Process {
 	t.Helper()
 	p, err := Adopt(t.Context(), b.runDir, id)
 	if err != nil {
@@ -113,7 +113,7 @@ func (b bench) adopt(t *testing.T, id model.VMID) *Process {
 }
 
 // files lists the run directory, except for the disk, locks and logs.
-func (b bench) files(t *testing.T) []string {
+func (b testbed) files(t *testing.T) []string {
 	t.Helper()
 	entries, err := os.ReadDir(b.runDir)
 	if err != nil {
@@ -128,8 +128,8 @@ func (b bench) files(t *testing.T) []string {
 	return names
 }
 
-// nothingLeft checks that guest id has neither process nor file.
-func (b bench) nothingLeft(t *testing.T, id model.VMID) {
+// wantNothingLeft checks that guest id has neither process nor file.
+func (b testbed) wantNothingLeft(t *testing.T, id model.VMID) {
 	t.Helper()
 	if populated, err := sys.Cgroup(filepath.Join(b.cgroup, id.String())).Populated(); err == nil && populated {
 		t.Errorf("processes are left in the cgroup of guest %s", id)
@@ -160,7 +160,7 @@ func wantKind(t *testing.T, err, kind error, part string) {
 }
 
 func TestAStartedGuestIsDetachedAndInItsCgroup(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	p := b.start(t, b.spec(100))
 	pids, err := sys.Cgroup(b.group(100)).Procs()
 	if err != nil || !slices.Equal(pids, []int{p.PID()}) {
@@ -183,14 +183,14 @@ func TestAStartedGuestIsDetachedAndInItsCgroup(t *testing.T) {
 	if err := p.Cleanup(); err != nil {
 		t.Fatal(err)
 	}
-	b.nothingLeft(t, 100)
+	b.wantNothingLeft(t, 100)
 	if _, err := os.Stat(filepath.Join(b.cgroup, "100")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the cgroup remains: %v", err)
 	}
 }
 
 func TestAFreshAgentAdoptsARunningGuest(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	old := b.start(t, b.spec(100))
 	pid, spec, facts := old.PID(), old.Spec(), old.Facts()
 	old.Close()
@@ -213,7 +213,7 @@ func TestAFreshAgentAdoptsARunningGuest(t *testing.T) {
 }
 
 func TestGuestExitIsDetected(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	first := b.start(t, b.spec(100))
 	adopted := b.adopt(t, 100)
 	if _, err := adopted.Status(deadline(t, 300*time.Millisecond)); !errors.Is(err, model.ErrUnavailable) {
@@ -228,11 +228,11 @@ func TestGuestExitIsDetected(t *testing.T) {
 	wantKind(t, err, model.ErrNotFound, "guest 100 is not running anymore")
 	_, err = Adopt(t.Context(), b.runDir, 100)
 	wantKind(t, err, model.ErrNotFound, "is not running on this node")
-	b.nothingLeft(t, 100)
+	b.wantNothingLeft(t, 100)
 }
 
 func TestCrashIsDistinguishedFromKill(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	const crash = "signal: aborted: assertion failed"
 	for signal, want := range map[unix.Signal]string{unix.SIGABRT: crash, unix.SIGKILL: "", unix.SIGTERM: ""} {
 		p := b.start(t, b.spec(100))
@@ -260,7 +260,7 @@ func deadline(t *testing.T, d time.Duration) context.Context {
 }
 
 func TestSecondStartReturnsErrBusy(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	p := b.start(t, b.spec(100))
 	_, err := Start(t.Context(), b.spec(100), b.group(100))
 	wantKind(t, err, model.ErrBusy, "already running as process")
@@ -273,15 +273,15 @@ func TestSecondStartReturnsErrBusy(t *testing.T) {
 }
 
 func TestStartWithLockedImageReturnsErrInUse(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	b.start(t, b.spec(100))
 	_, err := Start(t.Context(), b.spec(101), b.group(101))
 	wantKind(t, err, storage.ErrInUse, "disk image "+b.disk+" of guest 101 is in use by another process")
-	b.nothingLeft(t, 101)
+	b.wantNothingLeft(t, 101)
 }
 
 func TestAnImageIsStillLockedWhileItsGuestIsFrozen(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	p := b.start(t, b.spec(100))
 	freeze(t, b.group(100))
 	_, err := Start(t.Context(), b.spec(101), b.group(101))
@@ -306,12 +306,12 @@ func freeze(t *testing.T, dir string) {
 
 func TestFrozenGuestDoesNotBlockCallers(t *testing.T) {
 	t.Parallel() // mostly waits for qmpTimeout
-	b := newBench(t)
+	b := newTestbed(t)
 	p := b.start(t, b.spec(100))
 	freeze(t, b.group(100))
 	_, err := p.Status(t.Context())
 	wantKind(t, err, model.ErrUnavailable, "is not responding")
-	// A new agent can still adopt and kill it.
+	// A restarted agent (Sauh's per-node service) can still adopt and kill it.
 	p.Close()
 	fresh := b.adopt(t, 100)
 	if err := fresh.Cleanup(); !errors.Is(err, model.ErrBusy) {
@@ -324,19 +324,20 @@ func TestFrozenGuestDoesNotBlockCallers(t *testing.T) {
 	if err := fresh.Cleanup(); err != nil {
 		t.Fatal(err)
 	}
-	b.nothingLeft(t, 100)
+	b.wantNothingLeft(t, 100)
 }
 
 func TestAFrozenCgroupRefusesAStart(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	group := sys.Cgroup(b.group(100))
 	if err := errors.Join(group.Create(), group.Freeze()); err != nil {
 		t.Fatal(err)
 	}
 	_, err := Start(t.Context(), b.spec(100), string(group))
 	wantKind(t, err, model.ErrUnavailable, "its cgroup is frozen")
-	b.nothingLeft(t, 100)
-	// The guard may also freeze the cgroup after the check. That must block only this start.
+	b.wantNothingLeft(t, 100)
+	// The guard (the node's self-fencing daemon) may also freeze the cgroup after the check. That must block only this
+	// start.
 	_, err = launch(deadline(t, 500*time.Millisecond), b.spec(100), string(group))
 	wantKind(t, err, model.ErrUnavailable, "timed out starting QEMU")
 	if populated, err := group.Populated(); err != nil || populated {
@@ -345,13 +346,13 @@ func TestAFrozenCgroupRefusesAStart(t *testing.T) {
 }
 
 func TestAStartKeepsTheGuardsMarkOnTheCgroup(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	group := sys.Cgroup(b.group(100))
 	p := b.start(t, b.spec(100))
 	if err := errors.Join(p.Kill(t.Context()), group.SetMark("sauh.test", []byte("kept"))); err != nil {
 		t.Fatal(err)
 	}
-	// Traces of the dead guest are cleared, one start goes wrong, one succeeds.
+	// The first start removes the dead guest's leftovers and fails, and the second succeeds.
 	bad := b.spec(100)
 	bad.Extra = []string{"-device", "nonsense"}
 	if _, err := Start(t.Context(), bad, string(group)); err == nil {
@@ -364,7 +365,7 @@ func TestAStartKeepsTheGuardsMarkOnTheCgroup(t *testing.T) {
 }
 
 func TestThawedGuestRespondsAgain(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	p := b.start(t, b.spec(100))
 	freeze(t, b.group(100))
 	if _, err := p.Status(deadline(t, 200*time.Millisecond)); !errors.Is(err, model.ErrUnavailable) {
@@ -379,7 +380,7 @@ func TestThawedGuestRespondsAgain(t *testing.T) {
 }
 
 func TestFailedStartLeavesNothing(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	for name, c := range map[string]struct {
 		change func(*Spec)
 		kind   error
@@ -413,14 +414,14 @@ func TestFailedStartLeavesNothing(t *testing.T) {
 			c.change(&s)
 			_, err := Start(t.Context(), s, b.group(100))
 			wantKind(t, err, c.kind, c.part)
-			b.nothingLeft(t, 100)
+			b.wantNothingLeft(t, 100)
 		})
 	}
 	b.start(t, b.spec(100)) // the guest starts once the fault is fixed
 }
 
 // edit changes a guest's state file to simulate an agent crash.
-func (b bench) edit(t *testing.T, id model.VMID, change func(*state)) {
+func (b testbed) edit(t *testing.T, id model.VMID, change func(*state)) {
 	t.Helper()
 	text, err := os.ReadFile(runFile(b.runDir, id, suffixState))
 	if err != nil {
@@ -437,17 +438,17 @@ func (b bench) edit(t *testing.T, id model.VMID, change func(*state)) {
 }
 
 func TestIncompleteStartIsKilled(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	p := b.start(t, b.spec(100))
 	b.edit(t, 100, func(st *state) { st.Facts.PID, st.Facts.StartTicks = 0, 0 })
 	_, err := Adopt(t.Context(), b.runDir, 100)
 	wantKind(t, err, model.ErrNotFound, "is not running")
 	waitDone(t, p)
-	b.nothingLeft(t, 100)
+	b.wantNothingLeft(t, 100)
 }
 
 func TestReusedPIDIsNotAdopted(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	p := b.start(t, b.spec(100))
 	if err := p.Kill(t.Context()); err != nil {
 		t.Fatal(err)
@@ -464,13 +465,13 @@ func TestReusedPIDIsNotAdopted(t *testing.T) {
 			}
 			_, err := Adopt(t.Context(), b.runDir, 100)
 			wantKind(t, err, model.ErrNotFound, "is not running")
-			b.nothingLeft(t, 100)
+			b.wantNothingLeft(t, 100)
 		})
 	}
 }
 
 func TestConcurrentStartsCreateOneProcess(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	type result struct {
 		p   *Process
 		err error
@@ -497,7 +498,7 @@ func TestConcurrentStartsCreateOneProcess(t *testing.T) {
 }
 
 func TestAnIncomingGuestWaitsForItsMigration(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.spec(100)
 	s.Incoming = true
 	if status, err := b.start(t, s).Status(t.Context()); err != nil || status.Status != "inmigrate" {
@@ -506,7 +507,7 @@ func TestAnIncomingGuestWaitsForItsMigration(t *testing.T) {
 }
 
 func TestTheConsoleShowsTheFirmware(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	_, err := Console(t.Context(), b.runDir, 100, "serial0")
 	wantKind(t, err, model.ErrNotFound, "guest 100 has no serial0: ")
 	p := b.start(t, b.spec(100))
@@ -537,7 +538,7 @@ func TestTheConsoleShowsTheFirmware(t *testing.T) {
 
 func TestProbeFindsAndCachesAccelerator(t *testing.T) {
 	testutil.Slow(t, "boots a guest with each accelerator")
-	b := newBench(t)
+	b := newTestbed(t)
 	a, err := ProbeAccel(t.Context(), b.runDir)
 	if err != nil {
 		t.Fatal(err)
@@ -623,7 +624,7 @@ func TestProbeDiskMatchesItsSource(t *testing.T) {
 }
 
 func TestInstalledQEMUVersionAndMachineTypeAreResolved(t *testing.T) {
-	newBench(t)
+	newTestbed(t)
 	version, err := QEMUVersion(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -655,7 +656,7 @@ func zombies(t *testing.T) (count int) {
 }
 
 func TestStartFailureAfterQMPConnectLeavesNothing(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	before := zombies(t)
 	s := b.spec(100)
 	both := pveconf.Limit{PerSecond: 1 << 20}
@@ -667,5 +668,5 @@ func TestStartFailureAfterQMPConnectLeavesNothing(t *testing.T) {
 	if after := zombies(t); after != before {
 		t.Errorf("%d processes were not reaped", after-before)
 	}
-	b.nothingLeft(t, 100)
+	b.wantNothingLeft(t, 100)
 }

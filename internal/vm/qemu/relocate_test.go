@@ -20,7 +20,7 @@ func (node2) File(ctx context.Context, volid string) (string, storage.Format, er
 	return strings.Replace(path, "/srv/nas", "/mnt/fuse", 1), f, err
 }
 
-func running(t *testing.T) Spec {
+func runningSpec(t *testing.T) Spec {
 	t.Helper()
 	s, err := fromText(t, `cores: 2
 machine: pc-i440fx-9.2
@@ -36,18 +36,18 @@ virtio0: nas:100/vm-100-disk-0.raw
 }
 
 func TestRelocateKeepsGuestHardware(t *testing.T) {
-	s := running(t)
+	s := runningSpec(t)
 	got, err := Relocate(t.Context(), s, "/run/two", KVM, node2{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := running(t)
+	want := runningSpec(t)
 	want.RunDir, want.Incoming, want.Paused = "/run/two", true, true
 	want.Disks[0].Path, want.Disks[0].Direct = "/mnt/fuse/images/100/vm-100-disk-0.raw", false
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}
-	if diff := cmp.Diff(running(t), s); diff != "" {
+	if diff := cmp.Diff(runningSpec(t), s); diff != "" {
 		t.Errorf("the source's Spec was modified: %s", diff)
 	}
 }
@@ -65,7 +65,7 @@ func TestRelocateRejectsLocalResources(t *testing.T) {
 		"the guest is running with machine type pc-i440fx-11.0: machine: this node's QEMU does not support " +
 			"machine type": func(s *Spec) { s.Machine = "pc-i440fx-11.0" },
 	} {
-		s := running(t)
+		s := runningSpec(t)
 		change(&s)
 		_, err := Relocate(t.Context(), s, "/run/two", TCG, node1{})
 		known := errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrNotFound) ||
@@ -76,13 +76,13 @@ func TestRelocateRejectsLocalResources(t *testing.T) {
 	}
 }
 
-// overNFS opens every volume with QEMU's NFS client.
-type overNFS struct {
+// nfsResolver opens every volume with QEMU's NFS client.
+type nfsResolver struct {
 	node1
 	format storage.Format
 }
 
-func (n overNFS) File(context.Context, string) (string, storage.Format, error) {
+func (n nfsResolver) File(context.Context, string) (string, storage.Format, error) {
 	return "nfs://10.0.0.9/vms/disk?uid=0&gid=0", n.format, nil
 }
 
@@ -91,12 +91,12 @@ func TestRelocateSetsStaleLengthOnlyForWritableQCOW2OnNFS(t *testing.T) {
 		resolver       Resolver
 		readOnly, want bool
 	}{
-		"qcow2":     {resolver: overNFS{format: storage.QCOW2}, want: true},
-		"read-only": {resolver: overNFS{format: storage.QCOW2}, readOnly: true},
-		"raw":       {resolver: overNFS{format: storage.Raw}},
+		"qcow2":     {resolver: nfsResolver{format: storage.QCOW2}, want: true},
+		"read-only": {resolver: nfsResolver{format: storage.QCOW2}, readOnly: true},
+		"raw":       {resolver: nfsResolver{format: storage.Raw}},
 		"mounted":   {resolver: node2{}},
 	} {
-		s := running(t)
+		s := runningSpec(t)
 		s.Disks[0].ReadOnly, s.Disks[0].StaleLength = tt.readOnly, !tt.want
 		got, err := Relocate(t.Context(), s, "/run/two", KVM, tt.resolver)
 		if err != nil || got.Disks[0].StaleLength != tt.want {

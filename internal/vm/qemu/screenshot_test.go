@@ -11,7 +11,7 @@ import (
 
 // The firmware shows 80 × 25 characters of 9 × 16 pixels.
 func TestScreenshotHasDisplaySize(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.spec(100)
 	s.Display, s.Paused = true, false
 	s.Devices = append(s.Devices, Part{KindDevice, Argument{{"driver", "VGA"}, {"id", "vga"}}})

@@ -212,7 +212,7 @@ func TapName(id model.VMID, n int) string { return fmt.Sprintf("tap%di%d", id, n
 
 // Files below the run directory, each "<vmid>.<suffix>".
 const (
-	suffixQMP   = "qmp"  // the agent's monitor
+	suffixQMP   = "qmp"  // the Sauh node agent's monitor
 	suffixSpare = "qmp2" // a monitor for manual use
 	suffixAgent = "qga"
 	suffixNBD   = "nbd"

@@ -21,11 +21,11 @@ func TestSPICEIsOfferedForQXLAndVirtioAndAddsNoDevice(t *testing.T) {
 		if s.SPICE != want {
 			t.Errorf("vga: %s: SPICE is %v, want %v", vga, s.SPICE, want)
 		}
-		without := Argv(s)
+		before := Argv(s)
 		s.ServesSPICE = true
 		with := Argv(s)
 		at := slices.Index(with, "-spice")
-		if at < 0 || !slices.Equal(slices.Delete(with, at, at+2), without) {
+		if at < 0 || !slices.Equal(slices.Delete(with, at, at+2), before) {
 			t.Errorf("vga: %s: SPICE changes more than one option: %q", vga, Argv(s))
 		}
 	}
@@ -46,7 +46,7 @@ func TestMissingSPICEServerErrorNamesRemedy(t *testing.T) {
 
 // The Spec is that of a migration's source, which has the module.
 func TestAGuestStartsOnANodeWithoutTheSPICEModule(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	dir, err := os.MkdirTemp("", "qemu")
 	testutil.Must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })

@@ -54,8 +54,9 @@ type state struct {
 
 // Start starts QEMU in its own session, irrevocably as the guest's user, and inside cgroupDir from its first
 // instruction. QEMU outlives the calling process. The cgroup must exist and belong only to this guest. For an
-// HA-managed guest the guard creates it, and its absence means that the guest must not run. When Start returns, QEMU
-// has opened its disks and its monitor responds. With Spec.Paused or Spec.Incoming, the guest is not running yet.
+// HA-managed guest the guard (the node's self-fencing daemon) creates it, and its absence means that the guest must not
+// run. When Start returns, QEMU has opened its disks and its monitor responds. With Spec.Paused or Spec.Incoming, the
+// guest is not running yet.
 //
 // Errors are user-facing. Start returns model.ErrBusy (which equals storage.ErrInUse) if the guest is already running
 // here, or if another process uses an image or interface. It returns model.ErrNotFound if an image, bridge or tap is
@@ -97,7 +98,8 @@ func Start(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 	return p, nil
 }
 
-// cleanUpFailedStart cleans up after a failed start. It keeps the cgroup, which may carry the guard's mark.
+// cleanUpFailedStart cleans up after a failed start. It keeps the cgroup, which may carry the extended attribute by
+// which the guard recognizes an HA-managed guest.
 func cleanUpFailedStart(ctx context.Context, s Spec, cgroupDir string, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
@@ -229,7 +231,7 @@ func List(runDir string) ([]model.VMID, error) {
 	return ids, nil
 }
 
-// Adopt finds the QEMU process of a guest after a restart of the agent. It does not use QMP, so it also works on a
+// Adopt finds the QEMU process of a guest after a restart of the agent (Sauh's per-node service). It does not use QMP, so it also works on a
 // frozen guest. If the guest is not running, Adopt kills the leftovers of an interrupted start, removes the files and
 // the cgroup, and returns model.ErrNotFound.
 func Adopt(ctx context.Context, runDir string, id model.VMID) (*Process, error) {

@@ -18,7 +18,7 @@ import (
 )
 
 // withTPM is a guest whose TPM has its state in a file of 4 MiB with a comma in its name.
-func (b bench) withTPM(t *testing.T, id model.VMID) Spec {
+func (b testbed) withTPM(t *testing.T, id model.VMID) Spec {
 	t.Helper()
 	if _, err := exec.LookPath(Emulator); err != nil {
 		t.Skip("needs the package swtpm")
@@ -52,7 +52,7 @@ func emulator(t *testing.T, p *Process) int {
 }
 
 func TestTPMStartsAndStopsWithGuest(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.withTPM(t, 100)
 	p := b.start(t, s)
 	var models []struct {
@@ -75,7 +75,7 @@ func TestTPMStartsAndStopsWithGuest(t *testing.T) {
 	other.Disks = s.Disks[1:]
 	_, err := Start(t.Context(), other, b.group(101))
 	wantKind(t, err, storage.ErrInUse, "tpmstate0 of guest 101 is in use")
-	b.nothingLeft(t, 101)
+	b.wantNothingLeft(t, 101)
 
 	_ = p.Close()
 	adopted := b.adopt(t, 100)
@@ -96,11 +96,11 @@ func TestTPMStartsAndStopsWithGuest(t *testing.T) {
 	if err := again.Cleanup(); err != nil {
 		t.Error(err)
 	}
-	b.nothingLeft(t, 100)
+	b.wantNothingLeft(t, 100)
 }
 
 func TestATPMDoesNotOverwriteOtherData(t *testing.T) {
-	b := newBench(t)
+	b := newTestbed(t)
 	s := b.withTPM(t, 100)
 	data := bytes.Repeat([]byte("data"), 1<<18)
 	if err := os.WriteFile(s.Disks[1].Path, data, 0o600); err != nil {
@@ -111,7 +111,7 @@ func TestATPMDoesNotOverwriteOtherData(t *testing.T) {
 	if got, err := os.ReadFile(s.Disks[1].Path); !bytes.Equal(got, data) {
 		t.Errorf("the volume now has %d bytes: %v", len(got), err)
 	}
-	b.nothingLeft(t, 100)
+	b.wantNothingLeft(t, 100)
 }
 
 func TestOnlyTheTPMOpensItsState(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// DefaultTimeout bounds a call whose context has no deadline. A healthy agent responds in milliseconds.
+	// DefaultTimeout bounds a call whose context has no deadline. A healthy guest agent responds in milliseconds.
 	DefaultTimeout = 5 * time.Second
 	// delimiter precedes a message that the peer must find after any garbage. The byte never occurs in JSON.
 	delimiter = 0xff

@@ -24,8 +24,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qga/qgatest"
 )
 
-// bubble runs f on simulated time with a fake agent.
-func bubble(t *testing.T, f func(t *testing.T, a *qgatest.Agent, c *qga.Client)) {
+// withFakeAgent runs f on simulated time with a fake guest agent.
+func withFakeAgent(t *testing.T, f func(t *testing.T, a *qgatest.Agent, c *qga.Client)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		a := qgatest.Start()
@@ -42,7 +42,7 @@ func must(t *testing.T, err error) {
 }
 
 func TestHealthyAgentResponds(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		must(t, c.Ping(t.Context()))
 		info, err := c.Info(t.Context())
 		if err != nil || info.Version != "fake" || !supports(info, "guest-ping") || supports(info, "guest-fly") {
@@ -67,7 +67,7 @@ func TestClientWorksOverUnixSocket(t *testing.T) {
 }
 
 func TestUnresponsiveAgentFailsAtDeadline(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		a.SetUnresponsive(true)
 		for want, ctx := range map[time.Duration]func() (context.Context, context.CancelFunc){
 			qga.DefaultTimeout: func() (context.Context, context.CancelFunc) { return t.Context(), func() {} },
@@ -93,7 +93,7 @@ func TestUnresponsiveAgentFailsAtDeadline(t *testing.T) {
 }
 
 func TestLateResponseIsDiscarded(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		n := 0
 		a.Handle("count", func(json.RawMessage) (any, error) { n++; return n, nil })
 		a.SetUnresponsive(true)
@@ -119,7 +119,7 @@ func TestGarbageBeforeResponseIsIgnored(t *testing.T) {
 		"\xff", "\n", "{", "}", `{"return": 7}`, `{"return": {}}`, "\xff\xff", `"`, strings.Repeat("x", 5000),
 		`{"error":{"class":"X","desc":"y"}}`,
 	}
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		a.Handle("which", func(json.RawMessage) (any, error) { return "this", nil })
 		for range 200 {
 			var garbage []byte
@@ -151,7 +151,7 @@ func TestPartialRequestDoesNotAffectNextCall(t *testing.T) {
 }
 
 func TestLongAndFragmentedMessagesAreParsed(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		long := strings.Repeat("long", 200_000)
 		a.Handle("echo", func(args json.RawMessage) (any, error) { return args, nil })
 		got, err := c.Query[map[string]string](t.Context(), "echo", map[string]string{"text": long})
@@ -167,7 +167,7 @@ func TestLongAndFragmentedMessagesAreParsed(t *testing.T) {
 }
 
 func TestAgentErrorIsReturnedUnchanged(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		a.Handle("guest-exec", func(json.RawMessage) (any, error) { return nil, errors.New("no such program") })
 		_, err := c.Exec(t.Context(), qga.Program{Path: "/bin/x"})
 		var refusal *qga.Error
@@ -182,7 +182,7 @@ func TestAgentErrorIsReturnedUnchanged(t *testing.T) {
 }
 
 func TestConcurrentCallsAreSerialized(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		at := 0
 		a.Handle("slow", func(json.RawMessage) (any, error) {
 			at++
@@ -212,7 +212,7 @@ func TestConcurrentCallsAreSerialized(t *testing.T) {
 }
 
 func TestSuccessfulShutdownHasNoResponse(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		asked := make(chan string, 1)
 		a.Handle("guest-shutdown", func(args json.RawMessage) (any, error) {
 			asked <- string(args)
@@ -234,7 +234,7 @@ func TestSuccessfulShutdownHasNoResponse(t *testing.T) {
 }
 
 func TestFileSystemsAreFrozenAndThawed(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		state := qga.Thawed
 		a.Handle("guest-fsfreeze-status", func(json.RawMessage) (any, error) { return state, nil })
 		a.Handle("guest-fsfreeze-freeze", func(json.RawMessage) (any, error) {
@@ -255,7 +255,7 @@ func TestFileSystemsAreFrozenAndThawed(t *testing.T) {
 }
 
 func TestAProgramRunsInsideTheGuest(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		polls := 0
 		a.Handle("guest-exec", func(args json.RawMessage) (any, error) {
 			want := `{"path":"/bin/cat","arg":["-"],"input-data":"aGk=","capture-output":true}`
@@ -282,7 +282,7 @@ func TestAProgramRunsInsideTheGuest(t *testing.T) {
 }
 
 func TestFilesAreReadAndWrittenInPieces(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		var file []byte
 		var modes []string
 		at, open := 0, 0
@@ -342,7 +342,7 @@ func TestFilesAreReadAndWrittenInPieces(t *testing.T) {
 }
 
 func TestPasswordIsBase64Encoded(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		var got string
 		a.Handle("guest-set-user-password", func(args json.RawMessage) (any, error) {
 			got = string(args)
@@ -356,7 +356,7 @@ func TestPasswordIsBase64Encoded(t *testing.T) {
 }
 
 func TestAddressesAndOSInfoAreParsed(t *testing.T) {
-	bubble(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
+	withFakeAgent(t, func(t *testing.T, a *qgatest.Agent, c *qga.Client) {
 		a.Handle("guest-network-get-interfaces", func(json.RawMessage) (any, error) {
 			return json.RawMessage(
 				`[{"name":"lo","ip-addresses":[{"ip-address-type":"ipv4","ip-address":"127.0.0.1","prefix":8}]},

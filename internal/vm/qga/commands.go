@@ -17,7 +17,7 @@ const (
 	fileChunkBytes = 1 << 20
 )
 
-// Ping returns nil if the agent responds. Errors are as for Call.
+// Ping returns nil if the guest agent responds. Errors are as for Call.
 func (c *Client) Ping(ctx context.Context) error { return c.Call(ctx, "guest-ping", nil, nil) }
 
 // Info is the result of guest-info.

@@ -11,7 +11,7 @@ import (
 
 // fixedAgent sends noise, its answer to the synchronization and a fixed reply, and then disconnects.
 type fixedAgent struct {
-	endless
+	endlessAgent
 	noise, reply []byte
 }
 

@@ -12,8 +12,9 @@ import (
 	"time"
 )
 
-// endless sends an unterminated {"return": "xxxx… after the sync, or immediately if skipsSync is set.
-type endless struct {
+// endlessAgent is a guest agent that sends an unterminated {"return": "xxxx… after the sync, or immediately if
+// skipsSync is set.
+type endlessAgent struct {
 	net.Conn
 	skipsSync bool
 	synced    int
@@ -21,7 +22,7 @@ type endless struct {
 	answer    bytes.Buffer
 }
 
-func (e *endless) Write(b []byte) (int, error) {
+func (e *endlessAgent) Write(b []byte) (int, error) {
 	if e.synced++; e.synced == 1 && !e.skipsSync {
 		var r struct{ Arguments struct{ ID int64 } }
 		_ = json.Unmarshal(bytes.Trim(b, "\xff\n"), &r)
@@ -30,7 +31,7 @@ func (e *endless) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (e *endless) Read(b []byte) (int, error) {
+func (e *endlessAgent) Read(b []byte) (int, error) {
 	if e.answer.Len() > 0 {
 		return e.answer.Read(b)
 	}
@@ -41,11 +42,11 @@ func (e *endless) Read(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (e *endless) Close() error                { return nil }
-func (e *endless) SetDeadline(time.Time) error { return nil }
+func (e *endlessAgent) Close() error                { return nil }
+func (e *endlessAgent) SetDeadline(time.Time) error { return nil }
 
 func TestAGuestCannotFillTheHostsMemory(t *testing.T) {
-	e := &endless{}
+	e := &endlessAgent{}
 	c := New(func(context.Context) (net.Conn, error) { return e, nil })
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -56,7 +57,7 @@ func TestAGuestCannotFillTheHostsMemory(t *testing.T) {
 }
 
 func TestEndlessGarbageIsBounded(t *testing.T) {
-	e := &endless{skipsSync: true}
+	e := &endlessAgent{skipsSync: true}
 	c := New(func(context.Context) (net.Conn, error) { return e, nil })
 	if err := c.Ping(t.Context()); !errors.Is(err, ErrUnresponsive) || e.sent > maxGarbage+1<<16 {
 		t.Errorf("%v after %d bytes", err, e.sent)

@@ -10,7 +10,7 @@ import (
 	"slices"
 )
 
-// maxRequest bounds a request in bytes. The real agent allows 64 MiB, but this server is not used to write files.
+// maxRequest bounds a request in bytes. The real guest agent allows 64 MiB, but this server is not used to write files.
 const maxRequest = 4 << 20
 
 // Handler executes one command. A nil result is sent as an empty object. An *Error is sent unchanged, ErrNoResponse

@@ -568,21 +568,21 @@ func TestSingleByteWritesAreParsed(t *testing.T) {
 	}
 }
 
-// received is a command as QEMU reads it.
-type received struct {
+// receivedCommand is a command as QEMU reads it.
+type receivedCommand struct {
 	Execute string `json:"execute"`
 	ID      uint64 `json:"id"`
 }
 
 // slowQEMU listens at path, passes on the commands it receives, and responds only when answer is called.
-func slowQEMU(t *testing.T, path string) (commands <-chan received, answer func(received)) {
+func slowQEMU(t *testing.T, path string) (commands <-chan receivedCommand, answer func(receivedCommand)) {
 	t.Helper()
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = l.Close() })
-	all, conns := make(chan received, 10), make(chan net.Conn, 1)
+	all, conns := make(chan receivedCommand, 10), make(chan net.Conn, 1)
 	go func() {
 		conn, err := l.Accept()
 		if err != nil {
@@ -593,7 +593,7 @@ func slowQEMU(t *testing.T, path string) (commands <-chan received, answer func(
 		_, _ = io.WriteString(conn,
 			`{"QMP": {"version": {"qemu": {"major": 10, "minor": 0, "micro": 2}}, "capabilities": []}}`)
 		for in := json.NewDecoder(conn); ; {
-			var c received
+			var c receivedCommand
 			if in.Decode(&c) != nil {
 				return
 			}
@@ -604,7 +604,7 @@ func slowQEMU(t *testing.T, path string) (commands <-chan received, answer func(
 			all <- c
 		}
 	}()
-	return all, func(c received) {
+	return all, func(c receivedCommand) {
 		conn := <-conns
 		_, _ = fmt.Fprintf(conn, `{"return": {}, "id": %d}`, c.ID)
 		conns <- conn
@@ -619,7 +619,7 @@ func TestSecondFileWaitsForResponseToAbandonedFirst(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	next := func(want string) received {
+	next := func(want string) receivedCommand {
 		t.Helper()
 		got := <-commands
 		if got.Execute != want {

@@ -26,7 +26,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// startTimeout only ends a hang.
+// startTimeout is generous, because it only has to detect a hung server.
 const startTimeout = 2 * time.Minute
 
 // minioProgram is where scripts/setup.sh installs MinIO.

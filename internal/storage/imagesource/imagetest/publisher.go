@@ -1,4 +1,4 @@
-// Package imagetest is a publisher of images on loopback, for tests.
+// Package imagetest serves an image source (a signed index and its images) on loopback, for tests.
 package imagetest
 
 import (

@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// pair migrates from a to b. The target either resumes automatically or stays paused.
-func pair(t *testing.T, paused bool, then func(ctx context.Context, r *Cluster, a, b *qmp.Conn)) {
+// withMigratedPair migrates from a to b. The target either resumes automatically or stays paused.
+func withMigratedPair(t *testing.T, paused bool, then func(ctx context.Context, r *Cluster, a, b *qmp.Conn)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		r := NewCluster()
@@ -49,7 +49,7 @@ func pair(t *testing.T, paused bool, then func(ctx context.Context, r *Cluster, 
 }
 
 func TestGuestMigratesBetweenFakes(t *testing.T) {
-	pair(t, false, func(_ context.Context, r *Cluster, _, _ *qmp.Conn) {
+	withMigratedPair(t, false, func(_ context.Context, r *Cluster, _, _ *qmp.Conn) {
 		want := []string{"a running", "b inmigrate", "a finish-migrate", "b running", "a postmigrate"}
 		if diff := cmp.Diff(want, r.Log()); diff != "" {
 			t.Error(diff)
@@ -61,7 +61,7 @@ func TestGuestMigratesBetweenFakes(t *testing.T) {
 }
 
 func TestClusterDetectsTwoRunningGuests(t *testing.T) {
-	pair(t, true, func(ctx context.Context, r *Cluster, a, b *qmp.Conn) {
+	withMigratedPair(t, true, func(ctx context.Context, r *Cluster, a, b *qmp.Conn) {
 		if err := a.Execute(ctx, "cont", nil, nil); err != nil {
 			t.Error(err)
 		}
@@ -79,7 +79,7 @@ func TestClusterDetectsTwoRunningGuests(t *testing.T) {
 }
 
 func TestClusterDetectsStaleMemory(t *testing.T) {
-	pair(t, true, func(ctx context.Context, r *Cluster, a, b *qmp.Conn) {
+	withMigratedPair(t, true, func(ctx context.Context, r *Cluster, a, b *qmp.Conn) {
 		for _, command := range []string{"cont", "stop", "quit"} {
 			if err := b.Execute(ctx, command, nil, nil); err != nil && command != "quit" {
 				t.Error(err)
