@@ -40,7 +40,7 @@ export interface ClusterNode {
   type: "node";
   node: string;
   status: string;
-  /** The node only votes. */
+  /** The node is a witness: it votes for quorum, but runs no guests. */
   witness?: 1;
   cpu?: number;
   maxcpu?: number;

@@ -35,7 +35,7 @@ export class TaskError extends ApiError {
   }
 }
 
-/** An agent restart or a short network fault does not end a task. */
+/** A task survives a short network fault, and a restart of the agent (Sauh's per-node service). */
 const unreachableLimitMs = 60_000;
 
 /** Waits for the task that a request starts, if it starts one. Rejects with TaskError if the task fails. */

@@ -56,7 +56,7 @@ export interface Column<T> {
   sort?: (row: T) => string | number;
   align?: "right";
   width?: number | string;
-  /** Hides the column at phone width. */
+  /** Shows the column only on wide screens, and hides it at phone width. */
   wide?: boolean;
 }
 

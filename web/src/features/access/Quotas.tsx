@@ -86,6 +86,7 @@ function Used({ pool, resource }: { pool: PoolQuota; resource: Resource }) {
   );
 }
 
+/** One usage column for each resource. With `wide`, the columns are hidden at phone width. */
 export function quotaColumns(wide: boolean): Column<PoolQuota>[] {
   return resources.map((resource) => ({
     title: nameOf(resource),

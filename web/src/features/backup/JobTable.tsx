@@ -62,7 +62,7 @@ function Cell({ below, children }: { below?: string | false; children: ReactNode
   );
 }
 
-/** A run is one task on each node that has guests of the job. */
+/** Running a job starts one task on each node that has some of the job's guests. */
 async function runNow({ id }: Job): Promise<void> {
   const started = await api.post<{ node: string; upid?: string; error?: string }[]>(path`/sauh/backup/${id}/run`);
   if (started.length === 0) notify(t("Job {{id}} selects no guest", { id }));

@@ -8,7 +8,7 @@ export type DaemonKind = "mon" | "mgr" | "osd";
 export interface LocalDaemon {
   kind: DaemonKind;
   id: string;
-  /** "failed" means that it has exited and the agent keeps starting it. */
+  /** "failed" means that the daemon has exited and the agent (Sauh's per-node service) keeps restarting it. */
   state: "running" | "stopped" | "failed";
   memory?: number;
   device?: string;

@@ -57,7 +57,7 @@ interface Network {
   nodes: { node: string }[];
 }
 
-/** The networks and bridges of a node that the user may use, in the order of preference of a launch into the pool. */
+/** The networks and bridges of a node that the user may use, in order of preference for a new guest in the pool. */
 export function useNetworks(node: string, pool: string) {
   const can = useCan();
   const local = useBridges(node);

@@ -40,7 +40,7 @@ export function useContainerPlan(edits: Partial<ContainerDraft>) {
   return {
     ...{ draft, root, catalog, templates, nodes, storages, bridges, withDhcp },
     ...identity,
-    // A launch adds the HA resource for anyone who may start the guest.
+    // The launch API, which creates and starts a guest, adds the HA resource for anyone who may start the guest.
     mayHa: identity.mayStart,
     loading: network.loading || nextId.isLoading,
     error: network.error ?? nextId.error,

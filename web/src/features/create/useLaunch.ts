@@ -7,7 +7,7 @@ import { launches, launchFailed } from "./launched";
 
 const keysKey = (username: string) => `sauh.sshkeys.${username}`;
 
-/** The public keys of the user's last launch in this browser. */
+/** The public keys of the user's last launch (creating and starting a guest in one task) in this browser. */
 export function useRememberedKeys(): string {
   const { username } = useSession();
   const [keys] = useState(() => localStorage.getItem(keysKey(username)) ?? "");

@@ -71,7 +71,7 @@ export function usePlan(edits: Partial<Draft>) {
 
   const { nextId, vmid, pool, pools, poolOptional, mayStart, ...identity } = useIdentity(edits);
   const { bridges, withDhcp, ...network } = useNetworks(node, pool);
-  // A launch adds the HA resource for anyone who may start the guest.
+  // The launch API, which creates and starts a guest, adds the HA resource for anyone who may start the guest.
   const mayHa = cloud ? mayStart : identity.mayHa;
 
   const ostype = template ? (config.ostype ?? "other") : (edits.ostype ?? guessOs(image?.value ?? ""));

@@ -18,7 +18,7 @@ import { CopyBlock, Notice, Panel, sentence, TaskProgress } from "@/ui";
 
 import { type Forward, sshCommand } from "./login";
 
-/** Shows the last phase of a launch: the wait for SSH, and the reason if it failed. */
+/** Shows the last phase of a launch (the task that creates and starts a guest): the wait for SSH, or its error. */
 function LaunchState({ upid }: { upid: string }) {
   const log = useGet<LogLine[]>(`${taskApiPath(upid)}/log`, { limit: 0 }, { poll: false });
   const ended = log.data?.at(-1)?.t.startsWith("TASK ") ?? false;

@@ -7,7 +7,7 @@ import { formatDuration, formatTime, FormDialog, run } from "@/ui";
 
 const nodePath = (node: string) => path`/sauh/ha/nodes/${node}/disarm`;
 
-/** Arms HA for a node, or for the cluster. */
+/** Arms (re-enables) HA for a node, or for the cluster. */
 export function arm(node?: string): void {
   run(t("Arm HA"), node ? api.delete(nodePath(node)) : api.post("/cluster/ha/status/arm-ha"));
 }

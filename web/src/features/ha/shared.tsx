@@ -20,7 +20,7 @@ export function ResourceLink({ sid }: { sid: string }) {
   return <GuestLink vmid={vmidOf(sid)} tab="ha" />;
 }
 
-/** The state of a resource. It is empty until the manager has evaluated the resource. */
+/** The state of a resource. It is empty until the HA manager has evaluated the resource. */
 export function ResourceState({ state }: { state: string | undefined }) {
   return state === "starting" ? <Status tone="info">{t("Starting")}</Status> : <HaStatus state={state || "queued"} />;
 }

@@ -1,6 +1,6 @@
 import type { HAPlan, HAProtection, HAStatus } from "@/api/wire";
 
-/** The verdicts of the server, the most urgent first. */
+/** The server's verdicts on whether HA would recover a guest ("protected" if it would), the most urgent first. */
 const verdicts = ["down", "unprotected", "protected", "inactive"];
 
 /** Orders resources by their verdict. One without a verdict comes last. */

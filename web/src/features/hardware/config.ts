@@ -7,7 +7,7 @@ export function toConfig(values: Record<string, string | number | undefined>): C
   return Object.fromEntries(Object.entries(values).map(([key, value]) => [key, value?.toString()]));
 }
 
-/** "net" for net0. */
+/** The family of a configuration key, which is the key without its number: "net" for net0. */
 export function family(key: string): string {
   return key.replace(/\d+$/, "");
 }

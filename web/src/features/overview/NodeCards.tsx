@@ -20,7 +20,7 @@ import {
 
 import classes from "./overview.module.css";
 
-/** The chips on the whole page and on one card, so that a large cluster renders as fast as a small one. */
+/** The limits on guest chips per page and per card, so that a large cluster renders as fast as a small one. */
 const maxChips = 300;
 const maxChipsPerNode = 18;
 

@@ -15,7 +15,7 @@ function KeptDisks({ failover }: { failover: Failover }) {
         {t("They become the replica on {{node}}", { node: from })}
       </Text>
     );
-  // A synchronous job sets nothing aside: the disks keep their names.
+  // A failover of a synchronous job does not rename the original disks.
   const kept = synchronous ? (volumes ?? []).map((volume) => ({ volume, bytes: -1 })) : (failover.kept ?? []);
   if (!settled && !synchronous)
     return (

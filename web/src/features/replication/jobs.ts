@@ -35,7 +35,7 @@ export interface Job extends JobConfig {
   pid?: number;
   /** Set only for a synchronous job. Unless the job is in sync, last_sync is the last time that it was. */
   status?: "in-sync" | "syncing" | "stale";
-  /** Strict mode has paused the guest. */
+  /** The guest is paused, because the job is in strict mode and its replica cannot take writes. */
   paused?: 1;
 }
 
