@@ -7,8 +7,8 @@ import (
 	"sauh.dev/sauh/internal/core/vzdump"
 )
 
-// Complaints reports the enabled jobs that cannot run or whose last run failed, and the errors in the node's
-// vzdump.conf.
+// Complaints reports, for `sauh doctor`, the enabled jobs that cannot run or whose last run failed, and the errors in
+// the node's vzdump.conf.
 func (s *Service) Complaints() (out []doctor.Issue) {
 	add := func(code doctor.Code, format string, args ...any) {
 		out = append(out, doctor.Issue{Code: code, Text: fmt.Sprintf(format, args...)})

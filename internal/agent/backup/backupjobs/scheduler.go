@@ -36,7 +36,8 @@ type scheduler struct {
 	outbox []notify.Notification
 	// offlineSince is the time at which each offline node was first seen offline.
 	offlineSince map[string]time.Time
-	// caughtUp is set once the store cache has caught up after the agent's start or after quorum was regained.
+	// caughtUp is set once the store cache (the local copy of etcd's keys) has caught up after the agent's start or
+	// after quorum was regained.
 	caughtUp bool
 }
 

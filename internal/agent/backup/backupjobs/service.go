@@ -27,7 +27,7 @@ import (
 	"sauh.dev/sauh/internal/core/vzdump"
 )
 
-// The store keys of this package. Job IDs are escaped as in a URL.
+// The store (etcd) keys of this package. Job IDs are escaped as in a URL.
 const (
 	JobsKey        = model.ConfigPrefix + vzdump.JobsFile
 	DefaultsKey    = model.ConfigPrefix + vzdump.DefaultsFile
@@ -39,8 +39,8 @@ func planKey(job string) string { return planPrefix + url.PathEscape(job) }
 
 func progressKey(job, node string) string { return progressPrefix + url.PathEscape(job) + "/" + node }
 
-// startWait is how long a request to run a job waits for the nodes to start their parts, which they normally do at
-// once.
+// startWait is how long a request to run a job waits for the nodes to start their parts (each node's share of the run),
+// which they normally do at once.
 const startWait = 15 * time.Second
 
 // Deps are the dependencies of [Service].
@@ -151,7 +151,7 @@ func (s *Service) BackupJobs() (jobs []api.BackupJob, err error) {
 	return jobs, err
 }
 
-// settings returns an inventory without guests, pools and nodes.
+// settings returns an inventory that has only the settings: no guests, pools or nodes.
 func (s *Service) settings(snap storecache.Snapshot) (vzdump.Inventory, error) {
 	inv := vzdump.Inventory{Storages: map[string]vzdump.Storage{}}
 	defaults, _ := snap.Get(DefaultsKey)

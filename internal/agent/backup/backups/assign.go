@@ -30,7 +30,8 @@ func (c *Catalog) Identify(ctx context.Context, id model.VMID) (string, error) {
 // idHolders are the current guest and the destroyed guests that have had one VMID. For the ID 0, the current holder is
 // the cluster.
 type idHolders struct {
-	// typ, identity and traits describe the current holder. typ is "" if there is none.
+	// typ, identity and traits (the SMBIOS UUID, or else the MAC addresses) describe the current holder. typ is "" if
+	// there is none.
 	typ      backup.Type
 	identity model.Identity
 	traits   pveconf.Traits
@@ -71,10 +72,10 @@ func (h idHolders) assign(b *backup.Info) {
 	}
 }
 
-// backupKey is a key of Catalog.unrecorded.
+// backupKey identifies a backup in Catalog.unrecorded.
 type backupKey struct{ storage, name string }
 
-// comparison is a key of Catalog.mismatched.
+// comparison identifies, in Catalog.mismatched, a backup and the guest traits that it was compared with.
 type comparison struct{ storage, name, traits string }
 
 func (h idHolders) comparison(storage string, b backup.Info) comparison {
@@ -214,7 +215,8 @@ func compareGuest(kind model.GuestKind, file []byte, traits pveconf.Traits) evid
 	return sameUUID
 }
 
-// adoptDaily calls Adopt and RenewFormers for a storage that is available, at most once a day.
+// adoptDaily matches backups to guests (Adopt) and renews the records of destroyed guests (RenewFormers) for a storage
+// that is available, at most once a day.
 func (c *Catalog) adoptDaily(ctx context.Context, storage string) {
 	last, tried := c.lastAdopted.Load(storage)
 	if allowed, _ := c.Allows(storage); !allowed || tried && time.Since(last.(time.Time)) < maintenanceInterval {

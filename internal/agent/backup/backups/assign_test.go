@@ -31,7 +31,7 @@ const (
 	mac1, mac2 = "net0: virtio=BC:24:11:00:00:01\n", "net0: virtio=BC:24:11:00:00:02\n"
 )
 
-// contents makes the text of an archive its guest's configuration.
+// contents is a backup engine that returns the text of an archive as its guest's configuration.
 type contents struct{ backup.Engine }
 
 func (contents) Manifest(_ context.Context, at backup.Location, name string) (backup.Manifest, error) {
@@ -39,7 +39,8 @@ func (contents) Manifest(_ context.Context, at backup.Location, name string) (ba
 	return backup.Manifest{Files: map[string][]byte{backup.VMConfig: text, backup.ClusterDump: text}}, err
 }
 
-// wantRelations adopts what it can, and compares the backups' relations: Unassigned, Present or Former.
+// wantRelations matches the backups to guests, and then checks how each backup relates to the guest that has its VMID.
+// want has one letter per backup: U (unassigned), P (of the present guest) or F (of a former, destroyed guest).
 func wantRelations(t *testing.T, n *agenttest.Node, want string) {
 	t.Helper()
 	testutil.Must(t, n.Member.Backups.Adopt(t.Context(), "nas"))

@@ -38,7 +38,7 @@ type Deps struct {
 	Post func(ctx context.Context, n notify.Notification) error
 }
 
-// Lease reports which nodes have a lease.
+// Lease reports which nodes have a valid lease, which each node keeps renewing while it is alive and has quorum.
 type Lease interface {
 	// Valid reports on this node's lease.
 	Valid() (epoch uint64, ok bool)
@@ -50,8 +50,8 @@ type Catalog struct {
 	Deps
 
 	// mismatched is the set of backups that were compared with a guest and did not match. unrecorded has the guest's
-	// UID for backups that matched, until that UID has been written to their storage. lastAdopted has the time of the
-	// last Adopt, by storage.
+	// identity (a UID that is never reused) for backups that matched, until that UID has been written to their storage.
+	// lastAdopted has the time of the last Adopt, by storage.
 	mismatched, unrecorded, lastAdopted sync.Map
 
 	mu       sync.Mutex

@@ -25,8 +25,8 @@ func archiveName(id model.VMID, day int) string {
 	return fmt.Sprintf("vzdump-qemu-%s-2026_01_%02d-03_04_05.vma", id, day)
 }
 
-// withArchives returns a node whose storage nas has these files in its dump directory. Its guests 100 and 101 are
-// those of an earlier release.
+// withArchives returns a node whose storage nas has these files in its dump directory. Its guests 100 and 101 were
+// created by an earlier release.
 func withArchives(t *testing.T, options string, files ...string) (n *agenttest.Node, dump string) {
 	t.Helper()
 	n, dir := agenttest.NewNode(t), t.TempDir()
@@ -41,7 +41,7 @@ func withArchives(t *testing.T, options string, files ...string) (n *agenttest.N
 	return n, dump
 }
 
-// identify gives each backup the identity of the guest with its ID, or of the cluster, as a backup run does.
+// identify gives each backup the identity (UID) of the guest with its ID, or of the cluster, as a backup run does.
 func identify(t *testing.T, n *agenttest.Node) {
 	t.Helper()
 	ctx, catalog := t.Context(), n.Member.Backups

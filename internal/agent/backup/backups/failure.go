@@ -32,7 +32,7 @@ func (c *Catalog) notifyFailure(ctx context.Context, id string, failure error) e
 	})
 }
 
-// Complaints returns, for doctor, the repositories of this node whose last maintenance failed.
+// Complaints returns, for `sauh doctor`, the repositories of this node whose last maintenance failed.
 func (c *Catalog) Complaints() (all []doctor.Issue) {
 	set, _ := c.Storages.Cached() // doctor reports an unreadable storage.cfg
 	for _, st := range set.All {

@@ -20,9 +20,9 @@ type engine struct {
 	mu       sync.Mutex
 	password string
 	calls    []string
-	// during runs in List and Maintain, and decides their result.
+	// during is a hook that runs in List and Maintain, and decides their result.
 	during func(context.Context) error
-	// changing runs in ChangePassword, and decides whether the password changes and what is returned.
+	// changing runs in ChangePassword, and decides whether the password changes and which error is returned.
 	changing func() (changes bool, err error)
 }
 

@@ -117,8 +117,8 @@ func (c *Catalog) requestedRetention(req api.PruneRequest) (vzdump.Retention, er
 	return r, err
 }
 
-// selection returns req.Selects. If the request names an existing guest, it excludes the backups of destroyed guests
-// that had the same VMID.
+// selection returns the filter req.Selects. If the request names an existing guest, the filter also excludes the
+// backups of destroyed guests that had the same VMID.
 func (c *Catalog) selection(req api.PruneRequest) func(backup.Info) bool {
 	_, exists := state.OwnerIn(c.Cache.Snapshot(), req.VMID)
 	return func(b backup.Info) bool { return (!exists || b.Relation != backup.Former) && req.Selects(b) }
@@ -139,8 +139,8 @@ func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.Ma
 		return nil, err
 	}
 	all = slices.DeleteFunc(all, func(b backup.Info) bool { return req.VMID != 0 && b.VMID != req.VMID })
-	// A real prune keeps the backups that it cannot assign, but it has more time to assign them than this request. So
-	// after a timeout, the preview could be wrong.
+	// A real prune keeps the backups that it cannot assign to a guest, but it has more time to assign them than this
+	// request. So after a timeout, the preview could be wrong.
 	if err := c.adopt(ctx, at, all); err != nil && ctx.Err() != nil {
 		return nil, storage.Unreachablef("node %s is still assigning the older backups on storage %s to their "+
 			"guests; retry",

@@ -1,8 +1,8 @@
 // Package filerestore lists and downloads single files of backups. It keeps a few backups open for a short time. Each
 // of these sessions is a worker process, which does all reading and packing. The package checks no permissions.
 //
-// Invariant: no session outlives the agent, and no two concurrent sessions run as the same Unix user. Start reading at
-// [Service.List].
+// Invariant: no session outlives the agent (the per-node daemon), and no two concurrent sessions run as the same Unix
+// user. Start reading at [Service.List].
 package filerestore
 
 import (

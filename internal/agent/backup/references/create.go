@@ -93,7 +93,8 @@ func (p *Plan) formerJob(r reference) (job vzdump.Job, err error) {
 	switch {
 	case !r.Sole:
 		return job, errRemoved
-	case p.saved.Generation != p.generation(): // the original cluster may still run it
+	// after a disaster recovery or a restore of the cluster, the original cluster may still exist and run the job
+	case p.saved.Generation != p.generation():
 		return job, errors.New("the cluster was recovered or restored after the backup")
 	case strings.Contains(r.ID, "/"): // such an ID cannot appear in an API path
 		return job, errors.New("its name is invalid")

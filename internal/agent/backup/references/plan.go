@@ -21,7 +21,8 @@ const stepTimeout = time.Minute
 // give other users access to the guest.
 var errOtherCluster = errors.New("the backup is from another cluster")
 
-// Plan describes what a restore does with the references in its backup.
+// Plan describes what a restore does with the references in its backup: the cluster settings that refer to the guest,
+// such as its HA resource.
 type Plan struct {
 	*Service
 	request api.GuestRestoreRequest

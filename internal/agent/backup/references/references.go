@@ -57,7 +57,7 @@ func New(d Deps) *Service { return &Service{Deps: d} }
 // record is the content of the file backup.References in a backup.
 type record struct {
 	Cluster string `json:"cluster"`
-	// Generation changes with each recovery or restore of the cluster.
+	// Generation changes each time the cluster is restored or is recovered from a loss of quorum.
 	Generation int64      `json:"generation,omitempty"`
 	VMID       model.VMID `json:"vmid"`
 	// UID distinguishes the guest from later ones with its ID.

@@ -17,9 +17,10 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// IncompletePrefix and the token of a restore form the store key that lists the new volumes of that restore on
-// shared storage. The transaction that commits the restored guest deletes the key, so it never names a restored guest's
-// disk. The key in an older snapshot of the store could, so recovering the store must not bring it back.
+// IncompletePrefix and the token (random ID) of a restore form the store (etcd) key that lists the new volumes of that
+// restore on shared storage. The transaction that commits the restored guest deletes the key, so it never names a
+// restored guest's disk. The key in an older snapshot of the store could, so recovering the store must not bring it
+// back.
 const IncompletePrefix = "restore/"
 
 // minTokenLen is the length of a token. The cleanup removes a guest whose configuration contains the token of a record,
@@ -42,7 +43,7 @@ func (r *record) key() string { return IncompletePrefix + r.Token }
 
 func (s *Service) roster() state.Roster { return state.Roster{Cache: s.Files.Cache} }
 
-// claim returns the value that makes this node responsible for the shared volumes of a record.
+// claim returns the store value that makes this node responsible for the shared volumes in a restore's record.
 func (s *Service) claim(rec *record) ([]byte, error) {
 	self, err := s.roster().Node(s.Node)
 	return state.MustJSON(incomplete{

@@ -22,7 +22,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// incomplete returns the values of the keys that list new volumes.
+// incomplete returns the store's records of the volumes that unfinished restores have created.
 func (n *vmNode) incomplete() (values []string) {
 	all, _, err := n.Store.List(n.t.Context(), restore.IncompletePrefix, store.Linearizable)
 	testutil.Must(n.t, err)
@@ -80,7 +80,7 @@ func TestTheIncompleteVolumesOfARemovedNodeAreDeleted(t *testing.T) {
 		return "all:" + name
 	}
 	abandon(101, "removed", 5, 4096, time.Hour)
-	abandon(102, "n2", 4, 4096, time.Hour) // it has since been installed again
+	abandon(102, "n2", 4, 4096, time.Hour) // the node has since been installed again
 	abandon(103, "n1", 0, 4096, time.Hour) // this node has no record of it
 	attached, reused := abandon(104, "removed", 5, 4096, time.Hour), abandon(105, "removed", 5, 8192, time.Hour)
 	n.Put(model.GuestConfigKey("n1", 104), "unused0: "+attached+"\n")
@@ -102,7 +102,7 @@ func TestTheIncompleteVolumesOfARemovedNodeAreDeleted(t *testing.T) {
 	}
 }
 
-// replace puts another file of the same size in the place of a volume, without Sauh.
+// replace puts another file of the same size in the place of a volume, as an external program would.
 func replace(t *testing.T, dir, volid string) {
 	t.Helper()
 	file := filepath.Join(dir, "images", strings.TrimPrefix(volid, "all:"))

@@ -30,7 +30,8 @@ const (
 	deleteTimeout = 10 * time.Minute
 )
 
-// Run cleans up after interrupted restores until ctx is done. The process table must have adopted running guests.
+// Run cleans up after interrupted restores until ctx is done. Call it only after the process table has reattached to
+// the running guests.
 func (s *Service) Run(ctx context.Context) {
 	journal.Replay(ctx, journal.Policy{
 		Interval: sweepInterval, MaxBackoff: maxBackoff, Log: s.Log, Warning: "cannot clean up after a restore yet",
@@ -81,8 +82,9 @@ func (s *Service) finish(ctx context.Context, rec *record, logf guest.Logf) {
 	}
 }
 
-// cleanUp deletes the volumes that the outcome of a restore has made obsolete, its placeholder or temporary guest, and
-// then its record. The caller holds the guest's lock. It is idempotent.
+// cleanUp deletes the volumes that the outcome of a restore has made obsolete, its placeholder (the empty configuration
+// that reserves a new ID) or the temporary guest of a boot test, and then its journal record. The caller holds the
+// guest's lock. It is idempotent.
 func (s *Service) cleanUp(ctx context.Context, rec *record, logf guest.Logf) error {
 	file, err := s.readAndBlockCommit(ctx, rec)
 	if err != nil {
@@ -90,7 +92,7 @@ func (s *Service) cleanUp(ctx context.Context, rec *record, logf guest.Logf) err
 	}
 	temporary := rec.hasMark(file.Value)
 	if temporary {
-		// the guest of a boot test has kept writing to the volumes since the task ended
+		// the temporary guest of a boot test has kept writing to the volumes since the task ended
 		if rec.release == nil && s.Processes.Get(rec.VMID) != nil {
 			rec.Active = time.Now()
 		}

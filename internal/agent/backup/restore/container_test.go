@@ -33,7 +33,7 @@ func TestAMountPointIsReplacedOnlyIfTheBackupHasItsData(t *testing.T) {
 		}
 		j.Kind, j.VMID, j.conf, j.manifest.Disks = model.CT, 100, j.saved.Config.Clone(), tt.images
 		for _, m := range j.conf.Container().Mounts {
-			_ = planMount(j, m, 0) // it fails last, because there is no storage
+			_ = planMount(j, m, 0) // the call fails in its last step, because there is no storage
 		}
 		_, kept := j.oldVolumes()
 		warned := strings.Contains(strings.Join(j.messages, "\n"), "WARN: mp0 (/data) is not in the backup")

@@ -17,8 +17,8 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// testedContainerKeys are the settings that the container of a boot test keeps, besides its volumes. Only lxc.idmap
-// has an effect outside it.
+// testedContainerKeys are the settings that the temporary container of a boot test, which checks that a backup boots,
+// keeps besides its volumes. Only lxc.idmap has an effect outside it.
 const testedContainerKeys = "arch console cores cpulimit entrypoint env hostname memory nameserver ostype " +
 	"searchdomain swap timezone tty lxc.idmap lxc.init.cwd lxc.init.gid lxc.init.groups " +
 	"lxc.init.uid lxc.signal.halt"

@@ -44,7 +44,7 @@ type job struct {
 	manifest backup.Manifest
 	saved    vzdump.Saved
 	storages storages.Set
-	// bootTest marks the temporary guest of a boot test.
+	// bootTest marks the temporary guest of a boot test, which checks that a backup boots.
 	bootTest bool
 
 	// conf is the configuration to restore.
@@ -52,11 +52,12 @@ type job struct {
 	volumes []volume
 	// firewall replaces the guest's rules, unless it is nil.
 	firewall []byte
-	// references is nil in a boot test.
+	// references plans the cluster settings that refer to the guest, such as its HA resource. It is nil in a boot test.
 	references *references.Plan
 	// old is the guest that is replaced, or nil.
 	old *pveconf.Guest
-	// reserved is the configuration file that the commit expects to replace: the old guest's or the placeholder's.
+	// reserved is the configuration file that the commit expects to replace: the old guest's or the placeholder's,
+	// which reserves a new ID.
 	reserved []byte
 	// messages are for the task's log.
 	messages []string

@@ -26,7 +26,7 @@ import (
 type record struct {
 	VMID model.VMID `json:"vmid"`
 	// Token is a random ID of this restore. It also appears in the configuration of the placeholder, which reserves a
-	// new guest's ID, and of a boot test's guest.
+	// new guest's ID, and of the temporary guest that tests whether a backup boots.
 	Token string `json:"token"`
 	// New are the new volumes, as "STORAGE:NAME" without directory and extension. They may not exist.
 	New []string `json:"new,omitempty"`

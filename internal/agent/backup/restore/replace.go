@@ -76,7 +76,8 @@ func (s *Service) readReplaceable(ctx context.Context, id model.VMID) (*pveconf.
 	return nil, model.Errorf(model.ErrBusy, "unable to restore %s %s - %s", kind.Noun(), id, why)
 }
 
-// failoverPending reports whether the guest's next start would turn replicas into its disks.
+// failoverPending reports whether the guest's next start would turn replicas into its disks, because the guest has
+// failed over to this node.
 func (s *Service) failoverPending(ctx context.Context, id model.VMID) (bool, error) {
 	records, _, err := s.Store.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
 	return slices.ContainsFunc(records, func(kv store.KV) bool {
@@ -147,7 +148,8 @@ func (s *Service) checkUnused(ctx context.Context, j *job) error {
 }
 
 // reserve prevents other operations from taking the job's VMID. A new guest gets a placeholder, an empty and locked
-// configuration. A guest that is being replaced is not modified; its lock in the agent excludes other operations.
+// configuration. A guest that is being replaced is not modified; its in-memory lock on this node excludes other
+// operations.
 func (s *Service) reserve(ctx context.Context, j *job, rec *record) error {
 	if j.old != nil {
 		return s.checkUnchanged(ctx, j)

@@ -118,7 +118,7 @@ func (n *vmNode) state() []string {
 	return all
 }
 
-// engine replaces the restore of data.
+// engine is a backup engine whose Restore calls a hook instead of writing data.
 type engine struct {
 	backup.Engine
 	restore func(ctx context.Context) error

@@ -130,7 +130,7 @@ func (s *Service) BackupConfig(ctx context.Context, archive string) (string, err
 	return string(file), err
 }
 
-// restore replaces or creates the guest. The caller holds its lock.
+// restore replaces or creates the guest. The caller holds the guest's lock.
 func (s *Service) restore(ctx context.Context, k kind, j *job, logf guest.Logf) error {
 	unreserve, err := s.Quotas.Reserve(ctx, j.growth())
 	if err != nil {

@@ -86,7 +86,7 @@ func (s *Service) read(ctx context.Context, id string, src source, logf guest.Lo
 	return verdict(nil), nil
 }
 
-// planTest plans the temporary guest of a boot test.
+// planTest plans the temporary guest of a boot test, which checks that a backup boots.
 func (s *Service) planTest(ctx context.Context, j *job, r api.VerifyRequest) (kind, error) {
 	if !s.Quorate() {
 		return nil, state.WriteError("create a temporary guest", store.ErrNoQuorum)

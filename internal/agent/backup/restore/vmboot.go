@@ -16,7 +16,8 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// testedKeys are the settings that the VM of a boot test keeps, besides its restored disks.
+// testedKeys are the settings that the temporary VM of a boot test, which checks that a backup boots, keeps besides its
+// restored disks.
 const testedKeys = "acpi agent arch bios boot bootdisk cores cpu cpulimit hotplug kvm localtime machine memory meta " +
 	"numa ostype scsihw smbios1 smp sockets startdate tablet tdf vcpus vga vmgenid"
 

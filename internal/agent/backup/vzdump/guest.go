@@ -229,8 +229,8 @@ func (b *guestBackup) attempt(ctx context.Context, captured func(), discard bool
 	var c *capture.Capture
 	if request.Manifest, err = b.manifest(ctx); err == nil {
 		storage.Phase(ctx, model.PhaseSnapshot)
-		// Share lets replication continue during the backup, which can take hours. HA does not recover a guest from
-		// outdated replicas.
+		// Sharing the disks lets replication continue during the backup, which can take hours. HA does not recover a
+		// guest from outdated replicas.
 		err = b.Arbiters.Of(b.id).Share(ctx, func() (err error) {
 			c, err = b.Capturers[b.conf.Kind()].Begin(ctx, b.captureRequest())
 			return err

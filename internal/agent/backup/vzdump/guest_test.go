@@ -17,7 +17,7 @@ import (
 
 func TestMain(m *testing.M) { agenttest.Main(m) }
 
-// engine calls before ahead of each backup, and fails that with its error.
+// engine is a backup engine that calls the hook before ahead of each backup, and fails the backup if the hook fails.
 type engine struct {
 	backup.Engine
 	before func(backup.Request) error
@@ -56,7 +56,7 @@ func TestTheBackupOfAStoppedGuestThatHasLeftTheNodeIsNotCommitted(t *testing.T) 
 	}
 }
 
-// discarding makes captures whose one disk may be discarded.
+// discarding is a Capturer whose captures have one disk, from which the reader may discard the blocks it has read.
 type discarding struct{ capture.Capturer }
 
 func (discarding) Begin(context.Context, capture.Request) (*capture.Capture, error) {

@@ -125,8 +125,8 @@ func (b *guestBackup) logEnd(out vzdump.Outcome) {
 	b.info("Backup finished at %s", now)
 }
 
-// saveLog completes the log file beside the archive, and runs the phase log-end. Without an archive, the script gets a
-// temporary file.
+// saveLog completes the log file beside the archive, and runs the hook script's log-end phase. Without an archive, the
+// script gets a temporary file.
 func (b *guestBackup) saveLog(ctx context.Context) {
 	text := b.guestLog.take()
 	if b.at.Dump != "" && b.stored != "" {

@@ -12,7 +12,7 @@ import (
 )
 
 // A guest that must be restarted after a stop-mode backup has a file in Deps.Restarts, which contains one of these
-// phases.
+// phases. The file survives a restart of the agent, the per-node daemon.
 const (
 	phaseStopping = "stopping"
 	phaseStarting = "starting"

@@ -32,10 +32,10 @@ func (r *run) script(ctx context.Context, env []string, phase string, args ...st
 	return nil
 }
 
-// hook runs a phase of the whole run.
+// hook runs the hook script for a phase of the whole run.
 func (r *run) hook(ctx context.Context, phase string) error { return r.script(ctx, nil, phase) }
 
-// hook runs a phase of one guest's backup.
+// hook runs the hook script for a phase of one guest's backup.
 func (b *guestBackup) hook(ctx context.Context, phase string) error {
 	if b.kind == "" { // the guest does not exist
 		return nil

@@ -19,14 +19,14 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// scripted is a node with guest 100, the storage dumps, and a hook script that records its calls.
+// scripted is a test node with guest 100, the storage "dumps", and a hook script that records its calls.
 type scripted struct {
 	*agenttest.Node
 	t         *testing.T
 	dir, dump string
 }
 
-// newScripted takes the commands that the script runs after it has recorded a call.
+// newScripted returns such a node. The script runs commands after it has recorded a call.
 func newScripted(t *testing.T, commands string) *scripted {
 	n := &scripted{Node: agenttest.NewNode(t), t: t, dir: t.TempDir()}
 	testutil.Must(t, n.Create(100, "name", "web"))
@@ -45,7 +45,7 @@ func (n *scripted) read(name string) string {
 	return string(data)
 }
 
-// run takes parameters as key=value, and returns the task's log.
+// run starts a backup with parameters given as key=value, and returns the task's log.
 func (n *scripted) run(words ...string) (log string, err error) {
 	params := map[string]string{"vmid": "100", "storage": "dumps", "script": filepath.Join(n.dir, "hook")}
 	for _, word := range words {
@@ -71,7 +71,7 @@ func (n *scripted) wantLines(text string, patterns ...string) {
 	}
 }
 
-// recording adds its captures to the script's calls.
+// recording is a Capturer that adds its captures to the list of the script's calls.
 type recording struct {
 	discarding
 	n   *scripted

@@ -35,7 +35,7 @@ const TaskType = "vzdump"
 type Deps struct {
 	Node, Cluster string
 	// Restarts is the directory that records the guests to restart after a stop-mode backup. It survives a restart of
-	// the agent, but not a reboot.
+	// the agent (the per-node daemon), but not a reboot.
 	Restarts  string
 	Log       *slog.Logger
 	Store     store.Store

@@ -32,7 +32,8 @@ func (b *guestBackup) storeInMode(ctx context.Context) (backup.Result, error) {
 		return backup.Result{}, err
 	}
 	defer func() {
-		// if the agent is stopping, the record stays, and the restarted agent starts the guest
+		// if the agent (the per-node daemon) is stopping, the restart record stays, and the restarted agent starts the
+		// guest
 		if b.task.Stopping().Err() == nil {
 			b.clearRestart(b.id)
 		}

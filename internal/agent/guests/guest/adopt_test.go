@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// exitedGuest is the runtime and the guard of guest 100, which exited while no agent ran.
+// exitedGuest fakes both the runtime and the guard (the node's self-fencing daemon) for guest 100, which exited while
+// the node's agent was not running.
 type exitedGuest struct {
 	guest.Runtime
 	guest.Guard

@@ -24,7 +24,7 @@ func (f DiskFault) String() string {
 	return fmt.Sprintf("%s (%s) waits for its storage: %s", f.Key, f.Volume, f.Reason)
 }
 
-// DiskFaults returns the faults that the guest's watcher last reported.
+// DiskFaults returns the faults that the goroutine that monitors the guest has last reported.
 func (p *Process) DiskFaults() []DiskFault {
 	if all := p.diskFaults.Load(); all != nil {
 		return *all
@@ -32,7 +32,7 @@ func (p *Process) DiskFaults() []DiskFault {
 	return nil
 }
 
-// SetDiskFaults replaces the guest's disk faults. The guest's watcher calls it.
+// SetDiskFaults replaces the guest's disk faults. The goroutine that monitors the guest calls it.
 func (p *Process) SetDiskFaults(all ...DiskFault) { p.diskFaults.Store(&all) }
 
 // DiskStatus returns StatusIOError, StatusReadOnly, or "" for a guest without a fault.

@@ -30,8 +30,9 @@ func (e *NotReadyError) Error() string { return e.Err.Error() }
 
 func (e *NotReadyError) Unwrap() error { return e.Err }
 
-// NotReady wraps model.ErrUnavailable in a NotReadyError, and returns other errors unchanged. The guard returns that
-// error if it does not respond, the lease is too short, or the watchdog is not armed yet.
+// NotReady wraps model.ErrUnavailable in a NotReadyError, and returns other errors unchanged. A call to the guard (the
+// node's self-fencing daemon) fails with that error if the guard does not respond, the node's lease is about to expire,
+// or the watchdog is not armed yet.
 func NotReady(err error) error {
 	if errors.Is(err, model.ErrUnavailable) {
 		return &NotReadyError{err}

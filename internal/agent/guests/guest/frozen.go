@@ -16,7 +16,8 @@ func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
 	request, _ := storecache.Get[ha.NodeRequest](s, model.HARequestPrefix+node)
 	now := time.Now().Unix()
 	disarmMode, since, until, nodeFlag := mode.Value.At(now), mode.Value.Since, mode.Value.Until, ""
-	if disarmMode == ha.Armed { // the cluster's mode takes precedence, as in the manager and the worker
+	// the cluster's mode takes precedence, as in the HA manager and in each node's HA worker
+	if disarmMode == ha.Armed {
 		disarmMode, since, until, nodeFlag = request.Value.DisarmAt(now), request.Value.Since, request.Value.Until,
 			" --node "+node
 	}

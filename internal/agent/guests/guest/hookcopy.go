@@ -36,10 +36,11 @@ func (h *Hooks) CheckSnippets(ctx context.Context, id model.VMID, conf *pveconf.
 	return err
 }
 
-// unpack writes the copy of a hook script to a file that only root can access. The caller holds the guest's script
-// lock.
+// unpack writes the copy of a hook script, which follows a guest to nodes that lack the script, to a file that only
+// root can access. The caller holds the guest's script lock.
 func (h *Hooks) unpack(id model.VMID, volume string, c *snippets.Copy) (file string, remove func(), err error) {
-	h.cleanDirOnce.Do(func() { _ = os.RemoveAll(h.Dir) }) // leftovers of an agent that was killed during a script
+	// leftovers of an agent (the per-node daemon) that was killed during a script
+	h.cleanDirOnce.Do(func() { _ = os.RemoveAll(h.Dir) })
 	dir := filepath.Join(h.Dir, id.String())
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", nil, err

@@ -97,8 +97,8 @@ func (h *Hooks) Run(
 	}
 	if err == nil {
 		logf("%s: %s", phase, volume)
-		// Let a shell exec the script. If the agent did it, a hung storage would block the exec, and with it every
-		// other process start.
+		// Let a shell exec the script. If the agent (the per-node daemon) did it, a hung storage would block the exec,
+		// and with it every other process start.
 		err = sys.Lines(ctx, func(line string) {
 			logf("%s: %s", phase, line)
 		}, "/bin/sh", "-c", `exec "$0" "$@"`, script, id.String(), phase)
@@ -136,7 +136,8 @@ func (h *Hooks) lock(ctx context.Context, id model.VMID) (done func(), err error
 	}
 }
 
-// script returns the path of a volume such as "local:snippets/hook.sh", or the copy that the guest uses instead.
+// script returns the path of a volume such as "local:snippets/hook.sh", or else the copy of it that has followed the
+// guest from another node.
 func (h *Hooks) script(ctx context.Context, id model.VMID, volume, phase string) (string, *snippets.Copy, error) {
 	set, err := h.Storages.Cached()
 	if err != nil {

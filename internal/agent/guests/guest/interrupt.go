@@ -106,7 +106,7 @@ func (l *Locks) Cancel(id model.VMID, by string) (released <-chan struct{}) {
 	return l.done[id]
 }
 
-// Interrupt is Cancel, and waits for the release. It returns a *NotReadyError if that takes too long.
+// Interrupt is like Cancel, but waits for the release. It returns a *NotReadyError if that takes too long.
 func (l *Locks) Interrupt(ctx context.Context, id model.VMID, by string) error {
 	released := l.Cancel(id, by)
 	if released == nil {
@@ -124,8 +124,8 @@ func (l *Locks) Interrupt(ctx context.Context, id model.VMID, by string) error {
 	}
 }
 
-// Blockers is Holders without the operations that HA can interrupt. A guest that is not listed is expected to run and
-// respond as usual.
+// Blockers is like Holders, but omits the operations that HA can interrupt. A guest that is not listed is expected to
+// run and respond as usual.
 func (l *Locks) Blockers() map[model.VMID]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

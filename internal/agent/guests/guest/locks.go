@@ -61,8 +61,8 @@ const (
 	LockDiskUsage = "disk usage measurement"
 )
 
-// LockInterrupted is held until the outcome of a migration that was interrupted by an agent restart has been read from
-// or committed to the store.
+// LockInterrupted is held until the outcome of a migration that was interrupted by a restart of the agent (the per-node
+// daemon) has been read from or committed to the store (etcd).
 const LockInterrupted = "cleanup of an interrupted migration"
 
 // LockMigration is followed by the name of the target node.

@@ -16,8 +16,9 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// guestsWeight is the CPU weight of all guests together, compared with 100 for systemd's slices. The agent renews the
-// lease and the storage daemons serve the guests, so both take precedence under contention. See also packaging/systemd.
+// guestsWeight is the CPU weight of all guests together, compared with 100 for systemd's slices. The agent (the
+// per-node daemon) renews the node's HA lease and the storage daemons serve the guests, so both take precedence under
+// contention. See also packaging/systemd.
 const guestsWeight = 20
 
 // MemoryDeps are the dependencies of [Memory].

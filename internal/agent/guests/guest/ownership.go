@@ -12,7 +12,8 @@ import (
 )
 
 // Ownership holds the records that decide whether a node may start a guest, each read linearizably. Protected is the
-// protection record (see [Protector.Acknowledge]), and Intent the migration record.
+// protection record, which names the node that may run an HA-managed guest. Intent is the record of a migration in
+// progress.
 type Ownership struct {
 	Config    store.KV // the configuration under the owner's path
 	Protected storecache.Record[model.Protected]
@@ -56,7 +57,8 @@ func ReadOwnership(
 		return o, state.WriteError(what, err)
 	}
 	if i := FindResource(all, id); i >= 0 && (all[i].Kind() == model.VM || o.Kind() == model.CT) {
-		o.State = StatesOf(all[i : i+1])[id] // see state.WithoutStaleResources
+		// ignores a ct: resource whose ID belongs to a VM
+		o.State = StatesOf(all[i : i+1])[id]
 	}
 	o.Storages, err = stores.Read(ctx)
 	return o, err

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Process is a running guest with what the agent tracks about it.
+// Process is a running guest with what the agent (the per-node daemon) tracks about it.
 type Process struct {
 	Instance
 	// Incoming is set while the guest waits for a migration or for saved memory and has not run here yet.

@@ -35,7 +35,9 @@ type ProtectorDeps struct {
 	Processes *Table
 }
 
-// Protector creates guests' cgroups, puts HA-managed guests under the guard and writes fence markers.
+// Protector creates guests' cgroups, and protects HA-managed guests: it registers them with the guard, the node's
+// self-fencing daemon, which freezes or kills them when the node's lease expires. It also writes fence markers: records
+// on shared storage that tell a node to fence itself, like SBD's poison pill.
 type Protector struct {
 	ProtectorDeps
 
@@ -50,7 +52,8 @@ func NewProtector(d ProtectorDeps) *Protector {
 // Guards reports whether the guest is registered with the guard and is not being killed.
 func (s *Protector) Guards(id model.VMID) bool { return s.Guard.Guarded()[id.String()] }
 
-// Lease reports the epoch of this node's lease, and whether the lease is valid.
+// Lease reports the epoch of this node's lease, and whether the lease is valid. The epoch is a counter that rises each
+// time the node is fenced.
 type Lease interface {
 	Valid() (epoch uint64, ok bool)
 }
@@ -107,8 +110,9 @@ func (s *Protector) Protect(
 	return s.protectDisks(ctx, id, disks, set, term)
 }
 
-// protectDisks registers a guest with the guard, with the late-write policy and the fence markers of its storages. The
-// guard refuses unless the lease is valid and its epoch is that of term.
+// protectDisks registers a guest with the guard, with its storages' fence markers and their policy for late writes
+// (writes that can still reach a storage after the guest was frozen). The guard refuses unless the lease is valid and
+// its epoch is that of term.
 func (s *Protector) protectDisks(
 	ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, term Term,
 ) error {
@@ -144,8 +148,8 @@ func (s *Protector) protectDisks(
 	return nil
 }
 
-// Acknowledge writes the protection record, which states that every process of the guest on this node is under the
-// guard. It fails if that record or the configuration has changed since the given revisions.
+// Acknowledge writes the protection record to the store. It states that every process of the guest on this node is
+// registered with the guard. It fails if that record or the configuration has changed since the given revisions.
 func (s *Protector) Acknowledge(ctx context.Context, id model.VMID, protectedRev int64, conf store.KV) (int64, error) {
 	key := model.ProtectedPrefix + id.String()
 	rev, err := s.Store.Txn(ctx, store.Txn{

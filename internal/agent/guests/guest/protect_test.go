@@ -36,7 +36,7 @@ func TestGuardBlocksNetworkInsteadOfResettingOnlyIfQEMUDoesAllStorageIO(t *testi
 		conf := testutil.Value(pveconf.ParseGuest([]byte(c.conf)))(t)
 		testutil.Must(t, n.Member.Protector.Protect(t.Context(), 100, conf, set, n.Member.Protector.Term()))
 		calls := guard.Calls("protect")
-		// A guard that cannot block falls back to OnDeadline.
+		// The guard (the node's self-fencing daemon) falls back to OnDeadline if it cannot block the guest's network.
 		if g := calls[len(calls)-1].Group; g.OnDeadline != lease.ResetMachine || g.BlockNetwork != c.block {
 			t.Errorf("%sgot %+v, want a reset with BlockNetwork %v", c.conf, g, c.block)
 		}

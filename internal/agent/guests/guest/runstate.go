@@ -6,7 +6,7 @@ import (
 )
 
 // runStateTTL is how long QEMU's report that its guest runs stays valid, unless an event arrives. Heartbeats sample
-// four times a second, and querying twenty guests that often was a notable part of an idle agent's CPU time.
+// four times a second, and querying twenty guests that often was a notable part of the idle node daemon's CPU time.
 const runStateTTL = 5 * time.Second
 
 // RunStateCache caches QEMU's last report that its guest is running. It is not reliable during an operation on the

@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Runtime runs one kind of guest. It sits below the start path: ownership, lease, guard and fence markers are
-// checked and set up before it is called, and it knows nothing about them.
+// Runtime runs one kind of guest. It knows nothing about HA: its caller has already checked that this node owns the
+// guest, and has set up fencing for it.
 type Runtime interface {
 	Kind() model.GuestKind
 	// Ready blocks until the runtime can plan and start guests.
@@ -23,7 +23,7 @@ type Runtime interface {
 	Plan(
 		ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *pveconf.SavedMemory,
 	) (Plan, error)
-	// List returns the guests that may still be running from before the agent's start.
+	// List returns the guests that may still be running from before the agent (the per-node daemon) started.
 	List() ([]model.VMID, error)
 	// Adopt attaches to such a guest. model.ErrNotFound means that it is not running.
 	Adopt(ctx context.Context, id model.VMID) (*Process, error)

@@ -29,7 +29,8 @@ type TableDeps struct {
 	Watch func(ctx context.Context, id model.VMID, p *Process)
 	// Busy reports whether an operation on this node is working on the guest.
 	Busy func(id model.VMID) bool
-	// After is called once a process has exited and is cleaned up. Its context is cancelled when the agent stops.
+	// After is called once a process has exited and is cleaned up. Its context is cancelled when the agent (the
+	// per-node daemon) stops.
 	After func(ctx context.Context, id model.VMID)
 }
 
@@ -54,7 +55,8 @@ func NewTable(d TableDeps) *Table {
 	}
 }
 
-// Guard is the agent's view of the guard. See *liveness.Liveness for the methods.
+// Guard is the client of the guard, the node's self-fencing daemon, which freezes or kills the registered guests when
+// the node's lease expires. Protect registers a guest. See *liveness.Liveness for the methods.
 type Guard interface {
 	Protect(ctx context.Context, g lease.Group) error
 	Unprotect(ctx context.Context, name string) error
@@ -249,8 +251,8 @@ func (ps *Table) Exited(id model.VMID) bool {
 }
 
 // Unguard unregisters a guest from the guard if its cgroup is empty. A cgroup with a process stays registered, even if
-// the table has lost track of that process, because the guest's protection record states that all its processes are
-// under the guard.
+// the table has lost track of that process, because the guest's protection record in the store promises other nodes
+// that all its processes are registered.
 func (ps *Table) Unguard(ctx context.Context, id model.VMID) {
 	populated, err := sys.Cgroup(ps.Paths.CgroupOf(id.String())).Populated()
 	if populated || err != nil && !errors.Is(err, fs.ErrNotExist) {

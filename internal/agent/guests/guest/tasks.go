@@ -37,8 +37,8 @@ func (g Tasks) Start(
 	return upid, err
 }
 
-// Interrupt is Locks.Interrupt, but also waits until the cache shows what the interrupted holder wrote, such as the
-// removal of its configuration lock.
+// Interrupt is like Locks.Interrupt, but also waits until the store cache (the local copy of etcd's keys) shows what
+// the interrupted holder wrote, such as the removal of its configuration lock.
 func (g Tasks) Interrupt(ctx context.Context, id model.VMID, by string) error {
 	if g.Locks.Cancel(id, by) == nil {
 		return nil

@@ -17,7 +17,7 @@ import (
 const (
 	// blocklistCheckInterval is how often the guests' images are checked after this node was blocklisted.
 	blocklistCheckInterval = 10 * time.Second
-	// blocklistChecks is the number of consecutive checks without a watcher after which an image counts as lost. A
+	// blocklistChecks is the number of consecutive checks without an RBD watcher after which an image counts as lost. A
 	// healthy Ceph client reconnects within seconds.
 	blocklistChecks = 3
 )
@@ -34,7 +34,7 @@ type blocklistRecovery struct {
 // blocklisted.
 func (o *Power) RestartBlocklisted(ctx context.Context) { (&blocklistRecovery{Power: o}).run(ctx) }
 
-// run checks the guests each time the manager removes this node from the blocklist, until all are healthy.
+// run checks the guests each time the HA manager removes this node from the blocklist, until all are healthy.
 func (c *blocklistRecovery) run(ctx context.Context) {
 	seen := int64(0)
 	for ctx.Err() == nil {

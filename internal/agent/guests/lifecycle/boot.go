@@ -38,7 +38,7 @@ func (o *Power) StartOnBoot(ctx context.Context) {
 	}
 	waiting := bootWait{Guests: o.startAllAtBoot(ctx, bootOrder(o.Files.List(), o.Node, o.managedStates(all)))}
 	if ctx.Err() != nil {
-		return // the restarted agent continues
+		return // the agent (the per-node daemon) is stopping, and continues after its restart
 	}
 	waiting.Until = sys.BootTime() + bootStorageTimeout
 	o.saveWaiting(waiting)

@@ -88,7 +88,7 @@ func TestAGuestStartsAtBootOnceItsStorageReturns(t *testing.T) {
 	config(101, "onboot: 0\n")
 	n.Sync()
 	testutil.Must(t, os.Rename(dir+".away", dir))
-	n.Member.Power.StartOnBoot(t.Context()) // the next agent continues
+	n.Member.Power.StartOnBoot(t.Context()) // a restarted agent continues the wait
 	if diff := cmp.Diff(map[string][]bool{"100": {false, true}, "101": {false}, "102": {true}}, starts()); diff != "" {
 		t.Error(diff)
 	}

@@ -32,7 +32,8 @@ func isTransient(err error) bool {
 	return notReady || locked || errors.Is(err, storage.ErrUnreachable) || errors.Is(err, model.ErrNoQuorum)
 }
 
-// bootWait lists the guests that have yet to start. It outlasts an agent restart, but not a reboot.
+// bootWait lists the guests that have yet to start. It outlasts a restart of the agent (the per-node daemon), but not a
+// reboot.
 type bootWait struct {
 	Guests []model.VMID `json:"guests"`
 	// Until is the deadline, as the time since the machine booted.

@@ -26,7 +26,7 @@ func pointsTo(t *testing.T, image, other string) {
 	testutil.Must(t, os.WriteFile(other, []byte("ssh-ed25519 AAAA root@n1\n"), 0o600))
 }
 
-// The agent writes a guest's cloud-init data, as root, into an image that it recognizes by its name.
+// Sauh writes a guest's cloud-init data, as root, into an image that it recognizes by its name.
 func TestCloudInitDoesNotWriteToExternalDataFile(t *testing.T) {
 	for name, drive := range map[string]string{
 		"an uploaded image":                         "nas:import/vm-1-cloudinit.qcow2,media=cdrom",

@@ -122,7 +122,8 @@ func (o *Power) cancelShutdowns(ctx context.Context, id model.VMID) error {
 
 // Shutdown implements api.Power.
 func (o *Power) Shutdown(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	// without quorum, the guard freezes an HA-managed guest, so it could not react to a shutdown request
+	// without quorum, the guard (the node's self-fencing daemon) freezes an HA-managed guest, so it could not react to
+	// a shutdown request
 	if o.Resources.States()[id] == pveconf.HAStarted && !o.Quorate() {
 		return "", state.WriteError("request that "+o.Files.Kind(id).SID(id)+" be stopped", store.ErrNoQuorum)
 	}
@@ -344,7 +345,7 @@ func (o *Power) LeaveStopped(ctx context.Context, id model.VMID, logf func(strin
 const restoreTimeout = 5 * time.Second
 
 // restoreStarted sets the requested state back to started after a failed stop, because HA would otherwise stop the
-// guest by force. It waits until the cache, and thus the worker, sees the change.
+// guest by force. It waits until the cache, and thus this node's HA worker, sees the change.
 func (o *Power) restoreStarted(ctx context.Context, id model.VMID, logf func(string, ...any)) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), restoreTimeout)
 	defer cancel()

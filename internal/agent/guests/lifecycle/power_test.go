@@ -75,8 +75,8 @@ func TestGuestIgnoringShutdownIsStoppedOnlyWithForce(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "did not shut down within 50ms") {
 		t.Error(err)
 	}
-	// If the requested state were still stopped, HA would force a stop. The worker must know before the lock is
-	// released.
+	// If the requested state were still stopped, HA would force a stop. The HA worker must see the change before the
+	// lock is released.
 	if state, _ := n.Member.Worker.Requested(100); state != pveconf.HAStarted || n.Member.Processes.Get(100) == nil {
 		t.Errorf("the requested HA state is %q", state)
 	}
@@ -131,7 +131,7 @@ func TestPausedHAGuestStaysPausedUntilResumed(t *testing.T) {
 	}
 }
 
-// Both sides of a migration may be paused, and only the store decides which one resumes.
+// Both sides of a migration may be paused, and only the outcome recorded in the store (etcd) decides which one resumes.
 func TestMigratingGuestCannotBeResumed(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	q := n.FakeVM(true)

@@ -42,12 +42,12 @@ func (s *Starter) planStart(ctx context.Context, rt guest.Runtime, r Request, o 
 func (s *Starter) checkPendingChanges(r Request, p startPlan, o guest.Ownership) error {
 	if p.Plan.MemoryMiB() > p.beforePending.MemoryMiB() {
 		_, startedBefore := s.launched.Load(r.ID)
-		// A failover writes the protection record and the configuration in one transaction, so their revisions match
-		// until either changes.
+		// A failover writes the protection record (which names the node that may run the guest) and the configuration
+		// in one transaction, so their revisions match until either changes.
 		justFailedOver := o.Protected.Revision == o.Config.ModRevision
 		// HA placed the guest here with its old memory size. Refuse an increase on its first start after a node failure
-		// (only such starts have fence markers), because the free memory may be meant for other guests of the failed
-		// node.
+		// (only then does r.Markers list fenced nodes), because the free memory may be meant for other guests of the
+		// failed node.
 		if len(r.Markers) > 0 && justFailedOver && !startedBefore || r.dryRun {
 			return errors.New("a recovery reserves only the memory that the guest has")
 		}

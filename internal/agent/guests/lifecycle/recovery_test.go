@@ -18,17 +18,17 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// picky runs VMs, except those with a NIC.
-type picky struct {
-	*other
+// noNICRuntime is a fake VM runtime that refuses VMs with a NIC.
+type noNICRuntime struct {
+	*fakeRuntime
 	memoryMiB int64
 }
 
-func (picky) Kind() model.GuestKind { return model.VM }
+func (noNICRuntime) Kind() model.GuestKind { return model.VM }
 
-func (p picky) MemoryMiB() int64 { return p.memoryMiB }
+func (p noNICRuntime) MemoryMiB() int64 { return p.memoryMiB }
 
-func (p picky) Plan(
+func (p noNICRuntime) Plan(
 	_ context.Context, _ model.VMID, conf *pveconf.Guest, _ storages.Set, _ *pveconf.SavedMemory,
 ) (guest.Plan, error) {
 	if len(conf.Nets()) > 0 {
@@ -58,7 +58,7 @@ func TestHAStartOmitsSettingsThatWouldMakeItFail(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n, _, calls := agenttest.NewStartNode(t)
 			n.Member.Starter.Runtimes = []guest.Runtime{
-				picky{other: &other{record: calls.Record, done: make(chan struct{})}},
+				noNICRuntime{fakeRuntime: &fakeRuntime{record: calls.Record, done: make(chan struct{})}},
 			}
 			n.Storage("nas", "\tshared 1\n")
 			n.Put(state.HAResourcesKey, "vm: 200\n")

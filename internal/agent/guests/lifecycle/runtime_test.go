@@ -20,43 +20,44 @@ import (
 
 const otherKind = model.CT
 
-// other is the runtime, the plan and the instance of one guest that is not a virtual machine.
-type other struct {
+// fakeRuntime is the runtime, the plan and the instance of one guest that is not a virtual machine. The tests check
+// that it, too, is registered with the guard (the node's self-fencing daemon) if it is HA-managed.
+type fakeRuntime struct {
 	guest.Instance // nil: the test needs only the methods below
 	record         func(string)
 	done           chan struct{}
 }
 
-func (o *other) Kind() model.GuestKind       { return otherKind }
-func (o *other) Ready(context.Context) error { return nil }
-func (o *other) List() ([]model.VMID, error) { return nil, nil }
-func (o *other) MemoryMiB() int64            { return 32 }
-func (o *other) Notes() []string             { return nil }
-func (o *other) Check() error                { return nil }
-func (o *other) Info() guest.Info            { return guest.Info{MemoryMiB: 32} }
-func (o *other) Done() <-chan struct{}       { return o.done }
+func (o *fakeRuntime) Kind() model.GuestKind       { return otherKind }
+func (o *fakeRuntime) Ready(context.Context) error { return nil }
+func (o *fakeRuntime) List() ([]model.VMID, error) { return nil, nil }
+func (o *fakeRuntime) MemoryMiB() int64            { return 32 }
+func (o *fakeRuntime) Notes() []string             { return nil }
+func (o *fakeRuntime) Check() error                { return nil }
+func (o *fakeRuntime) Info() guest.Info            { return guest.Info{MemoryMiB: 32} }
+func (o *fakeRuntime) Done() <-chan struct{}       { return o.done }
 
-func (o *other) Adopt(context.Context, model.VMID) (*guest.Process, error) {
+func (o *fakeRuntime) Adopt(context.Context, model.VMID) (*guest.Process, error) {
 	return nil, model.ErrNotFound
 }
 
-func (o *other) Plan(
+func (o *fakeRuntime) Plan(
 	context.Context, model.VMID, *pveconf.Guest, storages.Set, *pveconf.SavedMemory,
 ) (guest.Plan, error) {
 	return o, nil
 }
 
-func (o *other) Start(context.Context, sys.Cgroup, guest.Logf) (*guest.Process, error) {
+func (o *fakeRuntime) Start(context.Context, sys.Cgroup, guest.Logf) (*guest.Process, error) {
 	o.record("runtime start")
 	return guest.NewProcess(o, false), nil
 }
 
-func (o *other) Stop(context.Context, time.Duration) error {
+func (o *fakeRuntime) Stop(context.Context, time.Duration) error {
 	close(o.done)
 	return nil
 }
 
-func (o *other) Cleanup(context.Context) error {
+func (o *fakeRuntime) Cleanup(context.Context) error {
 	o.record("runtime cleanup")
 	return nil
 }
@@ -64,7 +65,7 @@ func (o *other) Cleanup(context.Context) error {
 func TestNonQEMURuntimeGetsSameOwnershipLeaseAndGuardChecks(t *testing.T) {
 	n, _, calls := agenttest.NewStartNode(t)
 	n.Member.Starter.Runtimes = []guest.Runtime{
-		n.Member.Runtime, &other{record: calls.Record, done: make(chan struct{})},
+		n.Member.Runtime, &fakeRuntime{record: calls.Record, done: make(chan struct{})},
 	}
 	n.Put(state.HAResourcesKey, "ct: 200\n")
 
@@ -94,7 +95,7 @@ func TestNonQEMURuntimeGetsSameOwnershipLeaseAndGuardChecks(t *testing.T) {
 
 func TestHAGuestWithHostDeviceStartsWithoutTheGuard(t *testing.T) {
 	n, _, calls := agenttest.NewStartNode(t)
-	n.Member.Starter.Runtimes = []guest.Runtime{&other{record: calls.Record, done: make(chan struct{})}}
+	n.Member.Starter.Runtimes = []guest.Runtime{&fakeRuntime{record: calls.Record, done: make(chan struct{})}}
 	n.Put(state.HAResourcesKey, "ct: 200\n")
 	n.Put(otherKind.ConfigKey("n1", 200), "memory: 32\ndev0: /dev/sdb\n")
 	n.SetEpoch(3)

@@ -16,7 +16,8 @@ import (
 
 // breakStaleLocks breaks the RBD locks that fenced nodes hold on a recovered guest's images, concurrently with its
 // start. It is only an optimization: if it fails, the guest's first write waits for up to 30 s. Call it only after the
-// guard has accepted the guest.
+// guard (the node's self-fencing daemon) has accepted the guest, which proves that this node has not been fenced
+// itself.
 func (s *Starter) breakStaleLocks(
 	ctx context.Context, fenced []ha.FenceMarker, conf *pveconf.Guest, set storages.Set,
 ) (wait func() error) {

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// fakeRBD reports a lock of 192.0.2.2 on every image, and notes its removal in a file beside itself.
+// fakeRBD reports a lock of 192.0.2.2 on every image, and records its removal in a file next to the script.
 const fakeRBD = `#!/bin/sh
 case "$*" in
 *"lock ls"*) echo '[{"id":"auto 1","locker":"client.7","address":"192.0.2.2:0/1"}]' ;;
@@ -36,7 +36,7 @@ func TestRBDLockIsBrokenOnlyWithALeaseAndWhileItsHolderIsFenced(t *testing.T) {
 			bin := t.TempDir()
 			testutil.Must(t, os.WriteFile(filepath.Join(bin, "rbd"), []byte(fakeRBD), 0o700))
 			t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
-			n.Member.Starter.Runtimes = []guest.Runtime{&other{record: calls.Record, done: make(chan struct{})}}
+			n.Member.Starter.Runtimes = []guest.Runtime{&fakeRuntime{record: calls.Record, done: make(chan struct{})}}
 			n.Put(state.StorageCfgKey, strings.Replace(agenttest.RBDStorages("ceph"), "images", "rootdir", 1))
 			n.Put(state.HAResourcesKey, "ct: 200\n")
 			n.Put(otherKind.ConfigKey("n1", 200), "rootfs: ceph:vm-200-disk-0\n")

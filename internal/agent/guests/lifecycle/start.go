@@ -62,7 +62,7 @@ type Starter struct {
 	StarterDeps
 
 	closed atomic.Bool // set once the node is shutting down and has stopped its guests
-	// launched has the IDs of the guests that this agent has started.
+	// launched has the IDs of the guests that this run of the agent (the per-node daemon) has started.
 	launched sync.Map
 }
 
@@ -124,8 +124,8 @@ type Request struct {
 	Recovered bool
 	// Paused starts the guest in the paused state.
 	Paused bool
-	// Markers are the fence markers of the nodes from which the guest was recovered. They are written before its disks
-	// are opened.
+	// Markers are the fence markers for the nodes from which the guest was recovered: records on shared storage that
+	// tell a node to fence itself, like SBD's poison pill. They are written before its disks are opened.
 	Markers []ha.FenceMarker
 	// SkipLock ignores the lock in the guest's configuration.
 	SkipLock bool
@@ -176,8 +176,8 @@ func (s *Starter) Start(ctx context.Context, r Request) error {
 
 // startOnce checks, plans and launches a guest. Only Start calls it, with the guest's lock held. It requires that the
 // configuration is under this node's path and that no migration is in progress. An HA-managed guest is registered with
-// the guard before its process starts, which requires a valid lease whose epoch is still the one from before those
-// checks.
+// the guard (the node's self-fencing daemon) before its process starts. That requires a valid lease whose epoch, a
+// counter that rises each time the node is fenced, is still the one from before those checks.
 func (s *Starter) startOnce(parent context.Context, r Request) error {
 	// This is outside the start timeout, because probing for KVM can take longer on a node that has just booted.
 	for _, rt := range s.Runtimes {
@@ -430,9 +430,9 @@ func (s *Starter) commit(ctx context.Context, id model.VMID, p startPlan, file *
 	return nil
 }
 
-// createCgroup creates the guest's cgroup. It has the guard do that if the protection record names this node, or if the
-// guest is HA-managed and not tied to this node; in the latter case, it then writes that record. term is the lease's
-// state from before o was read.
+// createCgroup creates the guest's cgroup. It has the guard do that if the protection record (the store's record of
+// which node may run an HA-managed guest) names this node, or if the guest is HA-managed and not tied to this node; in
+// the latter case, it then writes that record. term is the lease's state from before o was read.
 func (s *Starter) createCgroup(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, o guest.Ownership, term guest.Term,
 ) (protect bool, err error) {

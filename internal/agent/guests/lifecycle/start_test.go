@@ -32,6 +32,11 @@ import (
 )
 
 // Every check fails at first. The test removes one cause at a time.
+//
+// In this file, a guest is "protected" if it is registered with the guard (the node's self-fencing daemon). The
+// protection record in the store names the node that may run such a guest. A node's epoch rises each time it is fenced,
+// and a fence marker is a record on shared storage that tells a node to fence itself. Late writes are those that can
+// reach a storage after their guest was frozen.
 func TestStartReportsFirstFailedCheck(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)

@@ -10,8 +10,9 @@ import (
 )
 
 // WithDisks lets f write to the disks of a stopped guest under the conditions of a start: this node owns the guest, no
-// synchronous replica is recorded as in sync, and if the guest is HA-managed, group is under the guard. Every process
-// that opens a disk must be in group, and must have exited when f returns. The caller holds the guest's lock.
+// synchronous replica is recorded as in sync, and if the guest is HA-managed, group is registered with the guard (the
+// node's self-fencing daemon). Every process that opens a disk must be in group, and must have exited when f returns.
+// The caller holds the guest's lock.
 func (s *Starter) WithDisks(
 	ctx context.Context, id model.VMID, logf guest.Logf, f func(o guest.Ownership, group sys.Cgroup) error,
 ) error {

@@ -21,8 +21,8 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// AwaitVote waits until this node is recorded as a voter. It compares the member ID, because a store that is catching
-// up also replays the records of an earlier member with the same name.
+// AwaitVote waits until this node is recorded as a voting member of the store (the cluster's etcd). It compares the
+// member ID, because a store that is catching up also replays the records of an earlier member with the same name.
 func (m *Service) AwaitVote(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()

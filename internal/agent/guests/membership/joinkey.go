@@ -47,7 +47,7 @@ type JoinRequest struct {
 	Time   int64      `json:"time"` // Unix nanoseconds, read just before sending
 }
 
-// JoinReply has everything that a node needs to start its store.
+// JoinReply has everything that a node needs to start its member of the store (the cluster's etcd).
 type JoinReply struct {
 	Cluster model.Cluster       `json:"cluster"`
 	Node    model.Node          `json:"node"`

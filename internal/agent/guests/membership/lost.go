@@ -12,7 +12,7 @@ import (
 
 // claimName returns the part of a join's transaction that claims the node's name. The name must be unused, or belong to
 // a node that a cluster recovery has marked as lost. It also deletes a lost node's liveness record, so that the new
-// node registers with a higher epoch than its guard has seen.
+// node registers with a higher epoch (fencing counter) than its guard, the self-fencing daemon, has seen.
 func (m *Service) claimName(ctx context.Context, name string) (store.Txn, error) {
 	record, live := model.NodePrefix+name, model.LivePrefix+name
 	old, err := storecache.Read[model.Node](ctx, m.Store, record)

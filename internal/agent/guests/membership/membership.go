@@ -46,8 +46,8 @@ type Deps struct {
 	Responds func(ctx context.Context, node string) bool
 }
 
-// Service manages the cluster's membership: the initial records, join keys, joins (admit.go) and departures (leave.go,
-// which describes the steps and the recovery from a crash).
+// Service manages the membership of the cluster and of its store (etcd): the initial records, join keys, joins
+// (admit.go) and departures (leave.go, which describes the steps and the recovery from a crash).
 type Service struct {
 	Deps
 
@@ -218,7 +218,7 @@ func (m *Service) MemberID(ctx context.Context, node string) (string, error) {
 	return "", nil
 }
 
-// Store is this node's store with its membership operations. See *etcd.Server for the methods.
+// Store is this node's member of the cluster's etcd, with its membership operations. See *etcd.Server for the methods.
 type Store interface {
 	store.Store
 	storeMembers

@@ -37,7 +37,7 @@ func (m *Service) awaitConfirmation(node model.Node) {
 	}
 }
 
-// Confirm completes the join of this node, which has no vote.
+// Confirm completes the join of this node, which has no vote in etcd.
 func (m *Service) Confirm(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// The store listens on each URL, and cannot bind an address twice.
+// etcd listens on each URL, and cannot bind an address twice.
 func TestANodeHasOnePeerURLForEachOfItsNetworks(t *testing.T) {
 	for cluster, want := range map[string][]string{
 		"10.0.0.1": {"https://10.0.0.1:2380"},

@@ -13,7 +13,7 @@ import (
 // probeTimeout is how long a voter has to show that it is running.
 const probeTimeout = 5 * time.Second
 
-// missingVoters returns the voters among the remaining nodes that are not up, if the others do not form a majority
+// missingVoters returns the etcd voters among the remaining nodes that are not up, if the others do not form a majority
 // without them. A voter that is leaving counts only while it is not up, because it then cannot give up its vote.
 func missingVoters(ctx context.Context, remaining []model.Node, up func(context.Context, string) bool) []model.Node {
 	voters := slices.DeleteFunc(slices.Clone(remaining), func(n model.Node) bool { return n.Votes == 0 })

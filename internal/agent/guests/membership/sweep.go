@@ -18,8 +18,9 @@ import (
 // sweepBatch is the number of keys that one sweep deletes.
 const sweepBatch = 100
 
-// Sweep removes the store members and the keys of nodes that have no record, until ctx is done. Only the store's leader
-// acts. A join, leave or removal that is interrupted leaves them, and a node that leaves can write until it stops.
+// Sweep removes the store (etcd) members and the keys of nodes that have no record, until ctx is done. Only the store's
+// leader acts. A join, leave or removal that is interrupted leaves them, and a node that leaves can write until it
+// stops.
 func (m *Service) Sweep(ctx context.Context, every time.Duration) {
 	var stale []etcd.Member
 	for wait.Sleep(ctx, every) {

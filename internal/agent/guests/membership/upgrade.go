@@ -26,8 +26,9 @@ func (m *Service) checkLevels() error {
 }
 
 // AfterUpgrade calls start at once if all other members are compatible with this release. Otherwise it uses spawn to
-// run a goroutine that calls start as soon as they are, unless ctx ends first. The agent must not exit instead: nodes
-// that were upgraded together need each other's votes to replace the old compatibility levels in their records.
+// run a goroutine that calls start as soon as they are, unless ctx ends first. The agent (the per-node daemon) must not
+// exit instead: nodes that were upgraded together need each other's votes to replace the old compatibility levels in
+// their records.
 func (m *Service) AfterUpgrade(ctx context.Context, spawn func(func()), start func()) {
 	err := m.checkLevels()
 	if err == nil {

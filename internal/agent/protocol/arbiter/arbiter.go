@@ -1,9 +1,9 @@
 // Package arbiter decides when replication may use a guest's disks.
 //
-// The guest's lock orders operations, but a sync holds it only while it takes its snapshot, and a backup lets syncs run
-// while it holds the lock. The arbiter covers the rest of a sync. That may include a view: a point-in-time image of the
-// disks, which adds nodes to QEMU's block graph. Invariants: operations take precedence over syncs, and no sync runs
-// between [Disks.Exclusive] and its release.
+// The guest's lock orders operations, but a sync (one run of a replication job) holds it only while it takes its
+// snapshot, and a backup lets syncs run while it holds the lock. The arbiter covers the rest of a sync. That may
+// include a view: a point-in-time image of the disks, which adds nodes to QEMU's block graph. Invariants: operations
+// take precedence over syncs, and no sync runs between [Disks.Exclusive] and its release.
 //
 // It sends no commands to QEMU; vm/block does.
 package arbiter
@@ -137,7 +137,8 @@ func (d *Disks) BeginView(interrupt context.CancelCauseFunc) (done func(clean bo
 	}
 }
 
-// Clean reports whether QEMU is known to have no view left over from an agent restart or a failed sync.
+// Clean reports whether QEMU is known to have no view left over from a restart of the agent (the per-node daemon) or a
+// failed sync.
 func (d *Disks) Clean() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

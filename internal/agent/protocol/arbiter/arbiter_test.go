@@ -26,7 +26,7 @@ func TestOperationIsRefusedIfTheSyncDoesNotStop(t *testing.T) {
 func TestSyncIsInterruptedWhenGuestRunsOutOfSpace(t *testing.T) {
 	var all arbiter.Guests
 	all.Of(100).SetClean(true)
-	all.OutOfSpace(100) // nothing to end
+	all.OutOfSpace(100) // there is no sync to interrupt
 	ctx, interrupt := context.WithCancelCause(t.Context())
 	done := all.Of(100).BeginView(interrupt)
 	all.OutOfSpace(100)

@@ -34,7 +34,7 @@ type Request struct {
 	Tree bool
 	// Fleecing is the storage for the scratch images. "" selects a default.
 	Fleecing string
-	// Pause pauses the guest at the instant, as in vzdump's suspend mode.
+	// Pause pauses the guest while its disks are captured, as in vzdump's suspend mode.
 	Pause bool
 	Logf  func(format string, args ...any)
 }

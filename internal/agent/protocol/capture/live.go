@@ -32,7 +32,7 @@ type Live struct {
 	abortErr error
 }
 
-// Watch takes over a view whose scratch images are in space. End must follow.
+// Watch takes over a view whose scratch images are in space. The caller must call End afterwards.
 func Watch(ctx context.Context, view *dirty.View, space *Space) *Live {
 	l := &Live{view: view, space: space}
 	ctx, l.stop = context.WithCancel(context.WithoutCancel(ctx))
@@ -83,7 +83,7 @@ func (l *Live) Explain(ctx context.Context, err error) error {
 	return err
 }
 
-// End is dirty.View.End.
+// End ends the capture; see dirty.View.End.
 func (l *Live) End(ctx context.Context, stored bool) error {
 	l.view.Disconnect()
 	l.stop()

@@ -18,8 +18,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Scratch provides the scratch images of captures. They are always local, because QEMU cannot give up a write to a
-// storage that hangs. By default they are files without a name, which vanish with QEMU.
+// Scratch provides the scratch (fleecing) images of captures, which keep the old data of blocks that the guest
+// overwrites. They are always local, because QEMU cannot give up a write to a storage that hangs. By default they are
+// files without a name, which vanish with QEMU.
 type Scratch struct {
 	// Dir is a directory of this node. It has the images of disks that are not on a local directory storage, and a
 	// record of each guest that may have scratch volumes.
@@ -63,7 +64,7 @@ const (
 	fleece = "-fleece-"
 )
 
-// Reserve returns the space for a capture. fleecing is as in [Request]. Free must follow.
+// Reserve returns the space for a capture. fleecing is as in [Request]. The caller must call Free afterwards.
 func (s Scratch) Reserve(
 	ctx context.Context, id model.VMID, fleecing string, logf func(string, ...any),
 ) (*Space, error) {
@@ -87,7 +88,7 @@ func (s Scratch) Reserve(
 	return space, s.records().Of(id).Put(fleecing)
 }
 
-// records name the fleecing storage on which a guest may have volumes.
+// records returns the journal that has, for each guest, the fleecing storage on which it may have volumes.
 func (s Scratch) records() journal.Journal[string] {
 	return journal.Journal[string]{Dir: s.Dir, Suffix: ".storage"}
 }
@@ -145,7 +146,8 @@ type scratchStorage interface {
 	Scratch(ctx context.Context, volid string, size int64) (path string, release func(), err error)
 }
 
-// For returns a dirty.Disk's Scratch for the disk that is a volume or a host path.
+// For returns the function for dirty.Disk.Scratch that creates the scratch image of a disk. volume is the disk's volume
+// ID or host path.
 func (sp *Space) For(volume string) func(context.Context, int64) (string, func(), error) {
 	return func(ctx context.Context, size int64) (path string, release func(), err error) {
 		ctx, cancel := storage.WithStallTimeout(storage.WithProgress(ctx, func(int64, int64) {}), storageTimeout)
@@ -216,7 +218,7 @@ func (s Scratch) capacity(context.Context) (storage.Capacity, error) {
 	return storage.Capacity{Total: total * st.Bsize, Available: free * st.Bsize}, err
 }
 
-// addImage records that the scratch image of volume is in the place what.
+// addImage records that the scratch image of volume is in the location that what describes.
 func (sp *Space) addImage(
 	ctx context.Context, volume, what string, capacity func(context.Context) (storage.Capacity, error),
 	interval time.Duration,

@@ -3,9 +3,9 @@
 // the name and ID of a snapshot since which a bitmap tracks them.
 //
 // The package does not know where the data goes, and keeps no state: everything is in the guest's QEMU, so a restarted
-// agent can continue. Invariants: no write of a guest waits for another node or fails because of a copy; every write
-// after a snapshot is among the next changes, even after an interruption. agent/protocol/snapsync/DESIGN.md explains
-// how.
+// agent (the per-node daemon) can continue. Invariants: no write of a guest waits for another node or fails because of
+// a copy; every write after a snapshot is among the next changes, even after an interruption.
+// agent/protocol/snapsync/DESIGN.md explains how.
 //
 // Start reading with [Snapshot] for replication, and [Open] for backups and clones. [Tracker] copies the volumes of a
 // migrating container.
@@ -48,8 +48,8 @@ type Disk struct {
 	// Socket is a private path for the NBD server, which a [View] and replication share.
 	Socket string
 
-	// Child and SetChild are for a storage daemon, which has no devices. Child is the child of Node. A view is inserted
-	// between the two, and SetChild replaces that child. SetChild is idempotent.
+	// Child and SetChild are for a qemu-storage-daemon, which has no devices. Child is the child of Node. A view is
+	// inserted between the two, and SetChild replaces that child. SetChild is idempotent.
 	Child    string
 	SetChild func(ctx context.Context, node string) error
 

@@ -52,7 +52,7 @@ type fixture struct {
 	t             *testing.T
 	local, remote *dir.Driver
 	volume        string
-	more          []string // the guest's other volumes; the last is the flash of its firmware
+	otherVolumes  []string // the guest's other volumes; the last is the flash of its firmware
 	guest         *machine
 	job           string
 	rate          int64
@@ -64,7 +64,7 @@ type fixture struct {
 	number, pausedAt int // the last number that a busy guest wrote, and the last one before its pause
 }
 
-func (r *fixture) volumes() []string { return append([]string{r.volume}, r.more...) }
+func (r *fixture) volumes() []string { return append([]string{r.volume}, r.otherVolumes...) }
 
 func newFixture(t *testing.T, format storage.Format, size int64) *fixture {
 	testutil.NeedQEMU(t)
@@ -99,7 +99,7 @@ func (r *fixture) boot() {
 		r.t.Fatal(err)
 	}
 	socket := filepath.Join(r.t.TempDir(), "qmp")
-	board, others := r.others()
+	board, others := r.otherVolumeArgs()
 	cmd := exec.Command("qemu-system-x86_64", append(others,
 		"-machine", board, "-accel", "tcg", "-m", "64", "-nodefaults", "-display", "none",
 		"-qmp", "unix:"+socket+",server=on,wait=off",
@@ -126,12 +126,12 @@ func (r *fixture) boot() {
 	r.t.Cleanup(r.guest.kill)
 }
 
-// others returns the arguments for the guest's other volumes.
-func (r *fixture) others() (board string, args []string) {
-	if len(r.more) == 0 {
+// otherVolumeArgs returns the arguments for the guest's other volumes.
+func (r *fixture) otherVolumeArgs() (board string, args []string) {
+	if len(r.otherVolumes) == 0 {
 		return "pc", nil
 	}
-	for _, v := range r.more {
+	for _, v := range r.otherVolumes {
 		path, format, err := r.local.File(r.t.Context(), v)
 		if err != nil {
 			r.t.Fatal(err)
@@ -172,15 +172,15 @@ func (r *fixture) ioOn(device, command string) {
 func (r *fixture) disk() dirty.Volume { return r.diskOf(r.volume) }
 
 func (r *fixture) diskOf(volume string) dirty.Volume {
-	i := slices.Index(r.more, volume) + 1
+	i := slices.Index(r.otherVolumes, volume) + 1
 	id := fmt.Sprintf("virtio%d", i)
 	object := "/machine/peripheral/" + id
-	if i > 0 && i == len(r.more) {
+	if i > 0 && i == len(r.otherVolumes) {
 		id, object = flash, "/machine/system.flash1"
 	}
 	var guest dirty.QEMU = r.guest
-	if len(r.more) > 0 {
-		guest = busy{r.guest, r}
+	if len(r.otherVolumes) > 0 {
+		guest = busyQEMU{r.guest, r}
 	}
 	return dirty.Volume{
 		Storage: r.local,
@@ -253,7 +253,7 @@ func (r *fixture) Prune(ctx context.Context, id model.VMID, keep snapsync.Retent
 	return r.receiver().Prune(ctx, id, keep)
 }
 
-func (r *fixture) work() snapsync.Cycle {
+func (r *fixture) newCycle() snapsync.Cycle {
 	r.log, r.sent, r.now = nil, 0, r.now.Add(time.Minute)
 	return snapsync.Cycle{
 		Digests: r.receiver().Digests,
@@ -264,15 +264,15 @@ func (r *fixture) work() snapsync.Cycle {
 }
 
 func (r *fixture) cycle() error {
-	_, err := r.work().Run(r.t.Context())
+	_, err := r.newCycle().Run(r.t.Context())
 	for _, v := range r.volumes() {
 		err = errors.Join(err, r.diskOf(v).Release(r.t.Context()))
 	}
 	return err
 }
 
-// synced runs a cycle that must succeed, and reports whether it was a full sync.
-func (r *fixture) synced() (full bool) {
+// mustSync runs a cycle that must succeed, and reports whether it was a full sync.
+func (r *fixture) mustSync() (full bool) {
 	r.t.Helper()
 	if err := r.cycle(); err != nil {
 		r.t.Fatalf("%v\n%s", err, strings.Join(r.log, "\n"))
@@ -284,8 +284,8 @@ func (r *fixture) synced() (full bool) {
 	return strings.Contains(output, ": full sync")
 }
 
-// adopted returns the image from which the guest would start on the target.
-func (r *fixture) adopted() string {
+// promotedImage returns the image from which the guest would start on the target.
+func (r *fixture) promotedImage() string {
 	r.t.Helper()
 	if _, err := r.receiver().Adopt(r.t.Context(), r.job, []string{r.volume}); err != nil {
 		r.t.Fatal(err)
@@ -297,7 +297,7 @@ func (r *fixture) adopted() string {
 	return path
 }
 
-func (r *fixture) has(image string, value, place int) {
+func (r *fixture) wantPattern(image string, value, place int) {
 	r.t.Helper()
 	format := strings.TrimPrefix(filepath.Ext(image), ".")
 	out, err := exec.CommandContext(r.t.Context(), "qemu-io", "-f", format,
@@ -312,14 +312,14 @@ func TestIncrementalSyncSendsOnlyChangesAndMatchesTheDisk(t *testing.T) {
 		t.Run(string(format), func(t *testing.T) {
 			r := newFixture(t, format, 1<<30)
 			r.io("write -P 1 0 16M")
-			if !r.synced() {
+			if !r.mustSync() {
 				t.Error("the first cycle was not a full sync")
 			}
 			for i := range 3 {
 				r.io(fmt.Sprintf("write -P %d %dM 1M", i+2, 100*i))
 				r.io("write -z -u 32M 1M")
 				began := time.Now()
-				if r.synced() {
+				if r.mustSync() {
 					t.Errorf("cycle %d was a full sync", i)
 				}
 				t.Logf("cycle of 1 MiB: %v, %d bytes", time.Since(began).Round(time.Millisecond), r.sent)
@@ -336,7 +336,7 @@ func TestIncrementalSyncSendsOnlyChangesAndMatchesTheDisk(t *testing.T) {
 				t.Fatal(err)
 			}
 			if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", source,
-				r.adopted()).CombinedOutput(); err != nil {
+				r.promotedImage()).CombinedOutput(); err != nil {
 				t.Errorf("%s %v", out, err)
 			}
 		})
@@ -349,7 +349,7 @@ func TestCycleKeepsToItsRateLimit(t *testing.T) {
 	for i, size := range []int{8, 4} { // MiB of a full and of an incremental sync
 		r.io(fmt.Sprintf("write -P %d 0 %dM", i+1, size))
 		began := time.Now()
-		if full := r.synced(); full != (i == 0) {
+		if full := r.mustSync(); full != (i == 0) {
 			t.Errorf("cycle %d was a full sync: %v", i, full)
 		}
 		took, must := time.Since(began), time.Duration(float64(r.sent)/8e6*float64(time.Second))
@@ -366,11 +366,11 @@ func TestSlowCycleCanBeCancelled(t *testing.T) {
 	r.rate = 1 // byte per second: a cycle that ignores the cancellation hangs
 	ctx, end := context.WithCancel(t.Context())
 	time.AfterFunc(500*time.Millisecond, end)
-	if _, err := r.work().Run(ctx); !errors.Is(err, context.Canceled) {
+	if _, err := r.newCycle().Run(ctx); !errors.Is(err, context.Canceled) {
 		t.Errorf("the cycle ended with %v", err)
 	}
 	r.rate = 0
-	if err := r.disk().Release(t.Context()); err != nil || !r.synced() {
+	if err := r.disk().Release(t.Context()); err != nil || !r.mustSync() {
 		t.Errorf("the next cycle was not a full sync, or the last view was not released: %v", err)
 	}
 }
@@ -381,7 +381,7 @@ func TestEachTargetHasItsOwnBitmap(t *testing.T) {
 	copied := func(job string, full bool) {
 		t.Helper()
 		r.job, r.remote = job, targets[job]
-		if r.synced() != full {
+		if r.mustSync() != full {
 			t.Errorf("job %s ran a full sync: %v", job, !full)
 		}
 	}
@@ -396,7 +396,7 @@ func TestEachTargetHasItsOwnBitmap(t *testing.T) {
 
 	// Removing the first job does not affect the other.
 	r.job, r.remote = "100-0", targets["100-0"]
-	if err := errors.Join(r.work().DeleteSnapshots(t.Context()),
+	if err := errors.Join(r.newCycle().DeleteSnapshots(t.Context()),
 		r.Prune(t.Context(), 100, snapsync.Retention{Job: r.job})); err != nil {
 		t.Fatal(err)
 	}
@@ -406,9 +406,9 @@ func TestEachTargetHasItsOwnBitmap(t *testing.T) {
 	}
 	r.io("write -P 5 3M 1M")
 	copied("100-1", false)
-	image := r.adopted()
+	image := r.promotedImage()
 	for place, value := range []int{2, 3, 4, 5, 1} {
-		r.has(image, value, place)
+		r.wantPattern(image, value, place)
 	}
 }
 
@@ -423,7 +423,7 @@ func TestFullTargetKeepsItsReplica(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.io("write -P 1 0 10M")
-	r.synced()
+	r.mustSync()
 	r.io("write -P 2 0 30M")
 	free := func() int64 {
 		c, err := r.remote.Capacity(t.Context())
@@ -440,21 +440,21 @@ func TestFullTargetKeepsItsReplica(t *testing.T) {
 		if free() != before {
 			t.Errorf("free space went from %d to %d bytes after a failure", before, free())
 		}
-		r.has(filepath.Join(at, "images/100/vm-100-disk-0.qcow2"), 1, 0)
+		r.wantPattern(filepath.Join(at, "images/100/vm-100-disk-0.qcow2"), 1, 0)
 	}
 	if err := syscall.Mount("", at, "", syscall.MS_REMOUNT, "size=128m"); err != nil {
 		t.Fatal(err)
 	}
-	if r.synced() {
+	if r.mustSync() {
 		t.Error("got a full sync")
 	}
-	r.has(r.adopted(), 2, 29)
+	r.wantPattern(r.promotedImage(), 2, 29)
 }
 
 func TestInterruptedSyncKeepsTheLastCompleteReplica(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 256<<20)
 	r.io("write -P 1 0 8M")
-	r.synced()
+	r.mustSync()
 	r.io("write -P 2 0 4M")
 	for range 2 {
 		r.failAfter = 2 << 20
@@ -464,7 +464,7 @@ func TestInterruptedSyncKeepsTheLastCompleteReplica(t *testing.T) {
 	}
 	r.failAfter = 0
 	r.io("write -P 3 4M 1M")
-	if r.synced() {
+	if r.mustSync() {
 		t.Error("a failed link caused a full sync")
 	}
 	r.io("write -P 4 0 8M")
@@ -472,16 +472,16 @@ func TestInterruptedSyncKeepsTheLastCompleteReplica(t *testing.T) {
 	if err := r.cycle(); !errors.Is(err, errLinkDown) {
 		t.Fatalf("a failed link: %v", err)
 	}
-	image := r.adopted()
-	r.has(image, 2, 0)
-	r.has(image, 3, 4)
-	r.has(image, 1, 6)
+	image := r.promotedImage()
+	r.wantPattern(image, 2, 0)
+	r.wantPattern(image, 3, 4)
+	r.wantPattern(image, 1, 6)
 }
 
 func TestWritesDuringASyncAreInTheNextSync(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 256<<20)
 	r.io("write -P 1 0 8M")
-	r.synced()
+	r.mustSync()
 	r.io("write -P 2 0 4M")
 	d := r.disk()
 	before, err := d.Marks(t.Context())
@@ -514,15 +514,15 @@ func TestWritesDuringASyncAreInTheNextSync(t *testing.T) {
 	if err := r.remote.Demote(t.Context(), r.volume, "rep_100-0_1"); err != nil {
 		t.Fatal(err)
 	}
-	image := r.adopted()
-	r.has(image, 2, 0)
-	r.has(image, 1, 7)
+	image := r.promotedImage()
+	r.wantPattern(image, 2, 0)
+	r.wantPattern(image, 1, 7)
 }
 
 func TestReplicationContinuesAfterResizeOrSnapshot(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 8M")
-	r.synced()
+	r.mustSync()
 	for command, args := range map[string]any{
 		"block_resize":                    map[string]any{"node-name": "drive-virtio0", "size": 96 << 20},
 		"blockdev-snapshot-internal-sync": map[string]any{"device": "drive-virtio0", "name": "mine"},
@@ -532,13 +532,13 @@ func TestReplicationContinuesAfterResizeOrSnapshot(t *testing.T) {
 		}
 	}
 	r.io("write -P 2 80M 1M")
-	if r.synced() {
+	if r.mustSync() {
 		t.Error("got a full sync")
 	}
-	image := r.adopted()
-	r.has(image, 2, 80)
-	r.has(image, 0, 90)
-	r.has(image, 1, 4)
+	image := r.promotedImage()
+	r.wantPattern(image, 2, 80)
+	r.wantPattern(image, 0, 90)
+	r.wantPattern(image, 1, 4)
 }
 
 func TestSnapshotAndSendWorkOnEveryDiskController(t *testing.T) {
@@ -575,7 +575,7 @@ func TestImageOfAFailedNodeIsSetAsideUnchanged(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.has(path, 1, 0)
+			r.wantPattern(path, 1, 0)
 		}
 		if _, _, err := r.local.File(t.Context(), r.volume); !errors.Is(err, storage.ErrNotFound) {
 			t.Errorf("the old volume name: %v", err)
@@ -586,22 +586,22 @@ func TestImageOfAFailedNodeIsSetAsideUnchanged(t *testing.T) {
 func TestSyncAfterACrashIsFull(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 8M")
-	r.synced()
+	r.mustSync()
 	r.guest.kill()
 	r.boot()
 	r.io("write -P 2 0 1M")
-	if !r.synced() {
+	if !r.mustSync() {
 		t.Error("no full sync after QEMU was restarted")
 	}
-	image := r.adopted()
-	r.has(image, 2, 0)
-	r.has(image, 1, 4)
+	image := r.promotedImage()
+	r.wantPattern(image, 2, 0)
+	r.wantPattern(image, 1, 4)
 }
 
-// full has no space for what the guest overwrites.
-type full struct{ *machine }
+// fullScratchQEMU is a QEMU whose scratch image has no space for what the guest overwrites.
+type fullScratchQEMU struct{ *machine }
 
-func (m full) Plug(ctx context.Context, command string, args any) error {
+func (m fullScratchQEMU) Plug(ctx context.Context, command string, args any) error {
 	node := args.(map[string]any)
 	node["file"] = map[string]any{
 		"driver": "blkdebug", "image": node["file"],
@@ -614,7 +614,7 @@ func TestGuestKeepsWritingWhenTheScratchImageIsFull(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 8M")
 	d := r.disk()
-	d.QEMU = full{r.guest}
+	d.QEMU = fullScratchQEMU{r.guest}
 	if err := d.Snapshot(t.Context(), r.volume, "rep_100-0_1"); err != nil {
 		t.Fatal(err)
 	}
@@ -622,8 +622,8 @@ func TestGuestKeepsWritingWhenTheScratchImageIsFull(t *testing.T) {
 	if err := d.Send(t.Context(), "", "rep_100-0_1", io.Discard); err == nil {
 		t.Error("data that was overwritten and not preserved was sent")
 	}
-	if !r.synced() {
+	if !r.mustSync() {
 		t.Error("want a full sync")
 	}
-	r.has(r.adopted(), 2, 0)
+	r.wantPattern(r.promotedImage(), 2, 0)
 }

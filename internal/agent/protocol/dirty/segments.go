@@ -32,7 +32,7 @@ type transfer struct {
 	done, total int64 // bytes to read
 }
 
-// pass is a range of the disk, of which either the changes since a mark or all data are considered.
+// pass is a range of the disk, of which either the changes since a snapshot (since) or all data are considered.
 type pass struct {
 	begin, end int64
 	since      storage.Mark
@@ -309,14 +309,14 @@ func (w *window) add(e nbd.Extent) bool {
 	return w.bytes < storage.MaxSegment && len(w.data)+len(w.zeroes) < maxRanges
 }
 
-// reader is an exported view. The bitmap has a connection of its own, because QEMU answers for all contexts of a
-// connection at once, and finding holes is slow.
+// reader is an NBD export of a point-in-time view of the disk. The bitmap has a connection of its own, because QEMU
+// answers for all contexts of a connection at once, and finding holes is slow.
 type reader struct {
 	disk           Disk
 	image, changes *nbd.Conn // changes is nil if all of the disk is read
 }
 
-// read exports the disk's view for f, with the changes since a mark unless that is zero.
+// read exports the disk's view for f, with the changes since the snapshot since, unless that is zero.
 func (d Disk) read(ctx context.Context, since storage.Mark, f func(reader) error) (err error) {
 	metaContexts, bitmap := []string{nbd.Allocation}, ""
 	if since.ID != "" {

@@ -45,14 +45,14 @@ func (r *fixture) restart() {
 // finish runs a sync that may send at most mib MiB, and compares the replica with the disk.
 func (r *fixture) finish(mib int) {
 	r.t.Helper()
-	r.synced()
+	r.mustSync()
 	if r.sent > mib<<20+overhead {
 		r.t.Errorf("sent %d bytes, want at most %d MiB\n%q", r.sent, mib, r.log)
 	}
 	r.io("flush")
 	source, _, err := r.local.File(r.t.Context(), r.volume)
 	testutil.Must(r.t, err)
-	replica := r.adopted()
+	replica := r.promotedImage()
 	compare := exec.CommandContext(r.t.Context(), "qemu-img", "compare", "-U", source, replica)
 	if out, err := compare.CombinedOutput(); err != nil {
 		r.t.Errorf("the replica differs from the disk: %s", out)
@@ -95,7 +95,7 @@ func TestAnInterruptedFirstSyncResumes(t *testing.T) {
 func TestAFullSyncSendsOnlyTheDifferencesAndKeepsTheReplica(t *testing.T) {
 	r := newFixture(t, storage.Raw, 64<<20)
 	r.io("write -P 1 0 16M")
-	r.synced()
+	r.mustSync()
 	r.io("write -P 2 2M 4M")
 	r.io("write -z -u 8M 1M")
 	r.restart()
@@ -107,7 +107,7 @@ func TestAFullSyncSendsOnlyTheDifferencesAndKeepsTheReplica(t *testing.T) {
 
 func TestAnInterruptedIncrementalSyncResumes(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
-	r.synced()
+	r.mustSync()
 	r.io("write -P 2 0 8M")
 	r.interrupt(6<<20 + overhead)
 	r.io("write -P 3 0 1M")
@@ -130,7 +130,7 @@ func TestACancelledSyncOfASparseDiskReportsProgressAndResumes(t *testing.T) {
 			cancel()
 		}
 	})
-	if _, err := r.work().Run(ctx); !errors.Is(err, context.Canceled) {
+	if _, err := r.newCycle().Run(ctx); !errors.Is(err, context.Canceled) {
 		t.Fatalf("the sync ended with %v", err)
 	}
 	testutil.Must(t, r.disk().Release(t.Context()))
@@ -169,17 +169,17 @@ func TestASyncChecksTheSpaceThatItNeeds(t *testing.T) {
 		t.Errorf("20 MiB with space for 16: sent %d bytes: %v", r.sent, err)
 	}
 	r.io("write -z -u 6M 14M")
-	r.synced()
+	r.mustSync()
 	r.io("write -P 2 0 6M") // the log fits, and the image does not grow
 	r.restart()
-	r.synced()
+	r.mustSync()
 	r.io("write -P 3 32M 6M") // the log fits, but could be applied only in part
 	if err := r.cycle(); !errors.Is(err, storage.ErrNoSpace) {
 		t.Errorf("a log that cannot be applied: %v", err)
 	}
-	image := r.adopted()
-	r.has(image, 2, 5)
-	r.has(image, 0, 32)
+	image := r.promotedImage()
+	r.wantPattern(image, 2, 5)
+	r.wantPattern(image, 0, 32)
 }
 
 // failOver moves the guest to its replica, and makes its old node the target.
@@ -187,7 +187,7 @@ func (r *fixture) failOver() (kept string) {
 	r.t.Helper()
 	r.io("flush")
 	r.guest.kill()
-	r.adopted()
+	r.promotedImage()
 	r.local, r.remote = r.remote, r.local
 	r.boot()
 	f := model.Failover{At: 7, Volumes: r.volumes()}
@@ -201,14 +201,14 @@ func (r *fixture) failOver() (kept string) {
 func TestTheReverseSyncSendsOnlyTheDifferences(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.io("write -P 1 0 16M")
-	r.synced()
+	r.mustSync()
 	r.io("write -P 2 0 1M")
 	r.io("write -P 2 32M 1M")
 	kept := r.failOver()
 	r.io("write -P 3 4M 1M")
 	r.finish(2)
-	r.has(kept, 2, 0)
-	r.has(kept, 1, 4)
+	r.wantPattern(kept, 2, 0)
+	r.wantPattern(kept, 1, 4)
 }
 
 func TestASetAsideImageSharesItsBlocksWhereThereAreReflinks(t *testing.T) {
@@ -222,9 +222,9 @@ func TestASetAsideImageSharesItsBlocksWhereThereAreReflinks(t *testing.T) {
 	r := newFixture(t, storage.QCOW2, 64<<20)
 	r.remote = mounted(t, "-o", "loop", device)
 	r.io("write -P 1 0 32M")
-	r.synced()
+	r.mustSync()
 	r.failOver() // the guest is on XFS now
-	r.synced()
+	r.mustSync()
 	r.io("write -P 2 0 1M")
 	r.io("flush")
 	xfs := r.local
@@ -235,32 +235,32 @@ func TestASetAsideImageSharesItsBlocksWhereThereAreReflinks(t *testing.T) {
 	if t.Logf("the replica of 32 MiB added %d bytes", grown); grown > 8<<20 {
 		t.Error("the replica does not share its blocks")
 	}
-	r.has(kept, 2, 0)
+	r.wantPattern(kept, 2, 0)
 }
 
 func TestAFullSyncOfSeveralDisksKeepsTheirCommonSnapshot(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles of three disks with QEMU and qemu-nbd")
 	r := newBusy(t)
 	r.io("write -P 7 128k 512k")
-	r.synced()
+	r.mustSync()
 	whole := r.pausedAt
 	r.interrupt(100 << 10) // the first disk has a newer snapshot than the others
 	r.restart()
 	r.interrupt(100 << 10)
-	r.copied(whole)
-	if r.synced(); r.sent > 3*64<<10+overhead {
+	r.wantNumberInReplicas(whole)
+	if r.mustSync(); r.sent > 3*64<<10+overhead {
 		t.Errorf("sent %d bytes for three blocks", r.sent)
 	}
-	r.copied(r.pausedAt)
+	r.wantNumberInReplicas(r.pausedAt)
 }
 
-// killed is a target that has written parts for which it has no checkpoint.
-type killed struct {
+// killedTarget is a target that was killed after it had written parts for which it has no checkpoint.
+type killedTarget struct {
 	*fixture
 	at string // the replica's directory
 }
 
-func (k killed) Receive(
+func (k killedTarget) Receive(
 	ctx context.Context, id model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error,
 ) error {
 	before, _ := filepath.Glob(filepath.Join(k.at, "partial.*"))
@@ -295,12 +295,12 @@ func TestAReplicaEqualsItsDiskAfterRandomInterruptions(t *testing.T) {
 		if random.IntN(6) == 0 {
 			r.restart()
 		}
-		cycle := r.work()
+		cycle := r.newCycle()
 		if r.failAfter = 1 + random.IntN(3<<20); i%20 == 19 {
 			r.failAfter = 0
 		}
 		if random.IntN(3) == 0 {
-			cycle.Remote = killed{r, filepath.Join(at, "images", "100")}
+			cycle.Remote = killedTarget{r, filepath.Join(at, "images", "100")}
 		}
 		_, err := cycle.Run(t.Context())
 		testutil.Must(t, r.disk().Release(t.Context()))
@@ -321,7 +321,7 @@ func TestMultiSegmentDiskSyncResumesAndSendsOnlyChanges(t *testing.T) {
 	r.io("write -P 1 0 300M")
 	r.interrupt(280<<20 + 4*overhead)
 	r.io("write -P 2 1M 1M")
-	if r.synced(); r.sent > 22<<20 {
+	if r.mustSync(); r.sent > 22<<20 {
 		t.Errorf("sent %d bytes for the remaining 21 MiB", r.sent)
 	}
 	r.io("write -P 3 255M 2M")

@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// serve exports the views of disks and returns a connection for each. The export of a disk with a bitmap in bitmaps
-// has a copy of it, which does not change while it is read.
+// serve exports the point-in-time views of disks over NBD, and returns a connection for each. The export of a disk with
+// a bitmap in bitmaps has a copy of it, which does not change while it is read.
 func serve(ctx context.Context, disks []Disk, bitmaps []string) (conns []*net.UnixConn, err error) {
 	if len(disks) == 0 {
 		return nil, nil

@@ -16,13 +16,14 @@ import (
 
 const diskSize = 4 << 20
 
-// busy is the QEMU of a guest that, unless it is paused, writes the next number to all its disks at every QMP command.
-type busy struct {
+// busyQEMU is the QEMU of a guest that, unless it is paused, writes the next number to all its disks at every QMP
+// command.
+type busyQEMU struct {
 	*machine
 	r *fixture
 }
 
-func (b busy) Execute(ctx context.Context, command string, args, out any) error {
+func (b busyQEMU) Execute(ctx context.Context, command string, args, out any) error {
 	if slices.Contains([]string{"transaction", "qom-set", "blockdev-add", "nbd-server-start"}, command) {
 		b.r.count()
 	}
@@ -59,15 +60,15 @@ func newBusy(t *testing.T) *fixture {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.more = append(r.more, v.ID)
+		r.otherVolumes = append(r.otherVolumes, v.ID)
 	}
 	r.boot()
 	r.count()
 	return r
 }
 
-// copied checks that all replicas have the given number.
-func (r *fixture) copied(number int) {
+// wantNumberInReplicas checks that all replicas have the given number.
+func (r *fixture) wantNumberInReplicas(number int) {
 	r.t.Helper()
 	for _, v := range r.volumes() {
 		content, err := r.remote.ReadRaw(r.t.Context(), v, diskSize)
@@ -83,10 +84,10 @@ func (r *fixture) copied(number int) {
 func TestReplicasOfSeveralDisksAreConsistent(t *testing.T) {
 	r := newBusy(t)
 	for i := range 4 {
-		if full := r.synced(); full != (i == 0) {
+		if full := r.mustSync(); full != (i == 0) {
 			t.Errorf("cycle %d was a full sync: %v", i, full)
 		}
-		r.copied(r.pausedAt)
+		r.wantNumberInReplicas(r.pausedAt)
 		if r.number == r.pausedAt {
 			t.Error("the guest did not keep writing while its disks were read")
 		}
@@ -96,7 +97,7 @@ func TestReplicasOfSeveralDisksAreConsistent(t *testing.T) {
 func TestSyncInterruptedBetweenDisksKeepsTheLastCompleteSet(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles of three disks with QEMU and qemu-nbd")
 	r := newBusy(t)
-	r.synced()
+	r.mustSync()
 	interrupt := func() {
 		t.Helper()
 		r.failAfter = 100 << 10 // each disk has changed by 64 KiB
@@ -106,28 +107,28 @@ func TestSyncInterruptedBetweenDisksKeepsTheLastCompleteSet(t *testing.T) {
 		r.failAfter = 0
 	}
 	interrupt()
-	if r.synced() {
+	if r.mustSync() {
 		t.Error("a failed link caused a full sync")
 	}
 	whole := r.pausedAt
-	r.copied(whole)
+	r.wantNumberInReplicas(whole)
 	interrupt()
 	l, err := r.receiver().Lineages(t.Context(), r.volumes())
-	if err != nil || len(l[r.volume].Marks) != 2 || len(l[r.more[0]].Marks) != 1 {
+	if err != nil || len(l[r.volume].Marks) != 2 || len(l[r.otherVolumes[0]].Marks) != 1 {
 		t.Fatalf("the sync was not interrupted between two disks: %+v, %v", l, err)
 	}
 	for range 2 { // the target may lose power meanwhile
 		if _, err := r.receiver().Adopt(t.Context(), r.job, r.volumes()); err != nil {
 			t.Fatal(err)
 		}
-		r.copied(whole)
+		r.wantNumberInReplicas(whole)
 	}
 }
 
 func TestFailedSnapshotLeavesTheGuestUnchanged(t *testing.T) {
 	testutil.Slow(t, "runs many replication cycles of three disks with QEMU and qemu-nbd")
 	r := newBusy(t)
-	r.synced()
+	r.mustSync()
 	var all []dirty.Volume
 	for _, v := range r.volumes() {
 		all = append(all, r.diskOf(v))
@@ -147,9 +148,9 @@ func TestFailedSnapshotLeavesTheGuestUnchanged(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		if r.synced() {
+		if r.mustSync() {
 			t.Errorf("the next cycle was a full sync: %s", name)
 		}
-		r.copied(r.pausedAt)
+		r.wantNumberInReplicas(r.pausedAt)
 	}
 }

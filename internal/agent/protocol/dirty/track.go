@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// pendingBitmap records the writes since the instant of a view whose backup is not stored yet.
+	// pendingBitmap records the writes since the instant of a [View] whose backup is not stored yet.
 	pendingBitmap = "sauh-pending"
 	// trackPrefix begins the name of a backup's bitmap.
 	trackPrefix = "sauh-backup"

@@ -52,8 +52,8 @@ func (t Tracker) SendAll(ctx context.Context, w io.Writer) (int64, error) {
 	return t.send(ctx, nbd.Allocation, nil, w)
 }
 
-// SendChanges is SendAll for what was written since the previous pass began. After an error, only SendAll can
-// complete the copy.
+// SendChanges is like SendAll, but sends only what was written since the previous pass began. After an error, only
+// SendAll can complete the copy.
 func (t Tracker) SendChanges(ctx context.Context, w io.Writer) (int64, error) {
 	// One transaction, so that each write is in this pass or in the next.
 	actions := append(t.bitmap(trackedBitmap).CopyTo(sendingBitmap, false), t.bitmap(trackedBitmap).Clear())

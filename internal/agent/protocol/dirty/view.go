@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// View is the disks of one QEMU process at one instant, for a backup or a clone. It lasts until End or [Release].
+// View is a point-in-time image of the disks of one QEMU process, for a backup or a clone. It lasts until End or
+// [Release].
 type View struct {
 	// Exports are in the order of the disks.
 	Exports []Export
@@ -103,8 +104,8 @@ func (v *View) End(ctx context.Context, stored bool) error {
 	return errors.Join(err, Release(ctx, v.disks))
 }
 
-// Release removes what a view has left in QEMU, whichever agent began it, and replication's views on top of it. No
-// sync may be running. It is idempotent.
+// Release removes what a view has left in QEMU, even if it began before the node's agent restarted, and replication's
+// views on top of it. No sync may be running. It is idempotent.
 func Release(ctx context.Context, disks []Disk) error {
 	for _, d := range disks {
 		d.captured = false

@@ -106,8 +106,8 @@ func (v VMCapturer) ExportIdle(ctx context.Context, id model.VMID, d pveconf.Dis
 	return e, nil
 }
 
-// ConfirmIdle returns capture.Capture.Confirm for a stopped guest. It rejects the backup if the guest has been taken
-// from this node meanwhile, because it may have been started. For an HA resource it requires quorum.
+// ConfirmIdle returns capture.Capture.Confirm for a stopped guest. It rejects the backup if the guest was recovered on
+// another node meanwhile, because it may have been started. For an HA resource it requires quorum.
 func (v VMCapturer) ConfirmIdle(id model.VMID) func(context.Context) error {
 	wasManaged := v.Managed(id)
 	return func(ctx context.Context) error {
@@ -129,7 +129,7 @@ func (v VMCapturer) Release(ctx context.Context, id model.VMID) error {
 	return v.Disks.releaseCapture(ctx, id, p, func(format string, args ...any) { backup.Logf(ctx, format, args...) })
 }
 
-// undoBackup removes the lock of a backup that was interrupted. The capture of a VM is released already.
+// undoBackup removes the lock of a backup that was interrupted. The caller has already released the capture of a VM.
 func (s *Service) undoBackup(ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process) error {
 	if p != nil && p.Spec().Paused && !conf.Freeze() { // a backup in stop mode starts the VM paused
 		status, err := machine{p}.statusWithTimeout(ctx)

@@ -34,7 +34,7 @@ import (
 const firstDisk = "drive-virtio0"
 
 // capture begins a capture of guest 100, which is an HA resource.
-func (b *bench) capture(r capture.Request) *capture.Capture {
+func (b *fixture) capture(r capture.Request) *capture.Capture {
 	b.t.Helper()
 	r.ID, r.Config, r.Logf = 100, b.conf(100), b.t.Logf
 	c, err := disks.VMCapturer{Disks: b.Service, Managed: func(model.VMID) bool { return true }}.Begin(b.t.Context(), r)
@@ -42,7 +42,7 @@ func (b *bench) capture(r capture.Request) *capture.Capture {
 	return c
 }
 
-func (b *bench) connect(e backup.Export) *nbd.Conn {
+func (b *fixture) connect(e backup.Export) *nbd.Conn {
 	b.t.Helper()
 	conn, err := net.FileConn(e.Socket)
 	b.must(err)
@@ -56,8 +56,8 @@ func (b *bench) connect(e backup.Export) *nbd.Conn {
 	return image
 }
 
-// starts checks the first bytes of an image.
-func (b *bench) starts(image *nbd.Conn, want byte) {
+// wantFirstBytes checks the first bytes of an image.
+func (b *fixture) wantFirstBytes(image *nbd.Conn, want byte) {
 	b.t.Helper()
 	data := make([]byte, 4096)
 	_, err := image.Read(data, 0)
@@ -67,14 +67,15 @@ func (b *bench) starts(image *nbd.Conn, want byte) {
 }
 
 // guestIO runs a qemu-io command on the first disk of guest 100, through its device.
-func (b *bench) guestIO(command string) {
+func (b *fixture) guestIO(command string) {
 	b.t.Helper()
 	line := fmt.Sprintf("qemu-io -d /machine/peripheral/virtio0/virtio-backend %q", command)
 	b.must(b.process(100).Execute(b.t.Context(), "human-monitor-command", map[string]string{"command-line": line}, nil))
 }
 
-// backUp captures guest 100 for a track, and returns the first disk's mark, its base and the offsets of its changes.
-func (b *bench) backUp(track string, stored bool) (mark, base string, changed []int64) {
+// backUp captures guest 100 for a track (the series of incremental backups to one storage). For the first disk, it
+// returns the ID of this capture, that of the capture it builds on, and the offsets that changed in between.
+func (b *fixture) backUp(track string, stored bool) (mark, base string, changed []int64) {
 	b.t.Helper()
 	c := b.capture(capture.Request{Track: track})
 	e := c.Exports[firstDisk]
@@ -92,24 +93,24 @@ func (b *bench) backUp(track string, stored bool) (mark, base string, changed []
 	return c.Disks[0].Mark, e.Base, changed
 }
 
-func (b *bench) set(id model.VMID, key, value string) {
+func (b *fixture) set(id model.VMID, key, value string) {
 	b.t.Helper()
 	b.must(b.Edit(b.t.Context(), id, "test", func(conf *pveconf.Guest) error { return conf.Set(key, value) }))
 }
 
-func (b *bench) lockForBackup(id model.VMID) {
+func (b *fixture) lockForBackup(id model.VMID) {
 	b.t.Helper()
 	_, err := b.LockForBackup(b.t.Context(), id)
 	b.must(err)
 }
 
 func TestOnlyThisNodesOwnBackupLockIsRemoved(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100)
 	b.lockForBackup(100)
 	b.must(b.SweepBackup(t.Context(), 100))
 	b.must(b.Reconcile(t.Context(), 100, t.Logf))
-	b.unlocked(100)
+	b.wantUnlocked(100)
 
 	b.lockForBackup(100)
 	b.must(b.Remove(t.Context(), 100)) // HA recovers it elsewhere
@@ -124,27 +125,27 @@ func TestOnlyThisNodesOwnBackupLockIsRemoved(t *testing.T) {
 }
 
 func TestCaptureIsPointInTimeWhileGuestWrites(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.start(100)
 	b.write(100, 5)
 	c := b.capture(capture.Request{})
-	b.runs(100)
+	b.wantQEMURunning(100)
 	b.write(100, 10)
 	want := []backup.Disk{{Device: firstDisk, Size: 1 << 20}, {Device: "drive-virtio1", Size: 1 << 20}}
 	if diff := cmp.Diff(want, c.Disks); diff != "" {
 		t.Error(diff)
 	}
-	b.starts(b.connect(c.Exports["drive-virtio1"]), 6)
-	b.starts(b.connect(c.Exports[firstDisk]), 5)
+	b.wantFirstBytes(b.connect(c.Exports["drive-virtio1"]), 6)
+	b.wantFirstBytes(b.connect(c.Exports[firstDisk]), 5)
 	b.must(errors.Join(c.Check(t.Context(), nil), c.End(t.Context(), true)))
-	b.viewless(100)
+	b.wantNoCapture(100)
 	b.stop(100)
-	b.holds(100, 10)
+	b.wantContent(100, 10)
 }
 
 func TestBitmapIsReplacedOnlyAfterSuccessfulBackup(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	first, base, _ := b.backUp("repo.a", true)
@@ -161,7 +162,7 @@ func TestBitmapIsReplacedOnlyAfterSuccessfulBackup(t *testing.T) {
 	b.guestIO("write 768k 4k") // belongs to the next backup
 	b.adopt(100)
 	b.must(b.Reconcile(t.Context(), 100, t.Logf))
-	_ = c.End(t.Context(), false) // its agent is gone
+	_ = c.End(t.Context(), false) // the agent (the per-node daemon) that began the capture is gone
 
 	_, base, changed := b.backUp("repo.a", false)
 	if diff := cmp.Diff([]int64{128 << 10, 512 << 10, 768 << 10}, changed); diff != "" || base != first {
@@ -182,7 +183,7 @@ func TestBitmapIsReplacedOnlyAfterSuccessfulBackup(t *testing.T) {
 
 func TestReplicationContinuesDuringACapture(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.set(100, "virtio1", "nas:100/vm-100-disk-1.raw,backup=0")
 	b.start(100)
@@ -205,7 +206,7 @@ func TestReplicationContinuesDuringACapture(t *testing.T) {
 		b.must(dirty.Snapshot(t.Context(), volumes, nil, to, func(begin func(context.Context) error) error {
 			return b.SnapshotForSync(t.Context(), 100, nil, to, begin)
 		}))
-		b.runs(100)
+		b.wantQEMURunning(100)
 		b.write(100, 99)
 		for i, v := range volumes {
 			var sent bytes.Buffer
@@ -214,7 +215,7 @@ func TestReplicationContinuesDuringACapture(t *testing.T) {
 				t.Errorf("sync %s lacks what was written to %s before it", to, v.Device)
 			}
 		}
-		b.starts(image, 1)
+		b.wantFirstBytes(image, 1)
 	}
 	sync("", "one", 10)
 	b.must(errors.Join(volumes[0].Release(t.Context()), volumes[1].Release(t.Context())))
@@ -227,16 +228,16 @@ func TestReplicationContinuesDuringACapture(t *testing.T) {
 
 	b.adopt(100) // with both views in place
 	b.must(b.Reconcile(t.Context(), 100, t.Logf))
-	_ = c.End(t.Context(), false) // its agent is gone
-	b.viewless(100)
-	b.unlocked(100)
+	_ = c.End(t.Context(), false) // the agent that began the capture is gone
+	b.wantNoCapture(100)
+	b.wantUnlocked(100)
 	b.stop(100)
-	b.holds(100, 99)
+	b.wantContent(100, 99)
 }
 
 func TestOnlyTheBitmapsOfTheLatestStoragesAreKept(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	b.start(100)
 	for _, track := range []string{"a", "b", "c", "d", "a", "e"} {
@@ -251,7 +252,7 @@ func TestOnlyTheBitmapsOfTheLatestStoragesAreKept(t *testing.T) {
 
 func TestABitmapIsTrustedOnlyWhileItHasAllChanges(t *testing.T) {
 	testutil.Slow(t, "starts QEMU several times")
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	ctx := t.Context()
@@ -288,7 +289,7 @@ func TestABitmapIsTrustedOnlyWhileItHasAllChanges(t *testing.T) {
 
 func TestAFullScratchImageBreaksTheCaptureAndNotTheGuest(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	b.ScratchDir = b.mountSmall("small", 2)
 	b.start(100)
@@ -306,22 +307,22 @@ func TestAFullScratchImageBreaksTheCaptureAndNotTheGuest(t *testing.T) {
 	}
 	b.must(c.End(t.Context(), false))
 
-	c = b.capture(capture.Request{}) // nothing is left to lose, so only QEMU notices
+	c = b.capture(capture.Request{}) // no scratch data is left to lose, so only QEMU notices
 	image = b.connect(c.Exports[firstDisk])
 	b.write(100, 10)
-	b.runs(100)
+	b.wantQEMURunning(100)
 	_, readErr = image.Read(make([]byte, 512), 0)
 	if err := c.Check(t.Context(), readErr); err == nil || !strings.Contains(err.Error(), "overwrites on virtio0") {
 		t.Errorf("error %v", err)
 	}
 	b.must(c.End(t.Context(), false))
 	b.stop(100)
-	b.holds(100, 10)
+	b.wantContent(100, 10)
 }
 
 func TestAReaderThatStopsInTheMiddleOfAReplyCannotBlockQEMU(t *testing.T) {
 	testutil.Slow(t, "waits until QEMU counts as blocked")
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	b.start(100)
 	b.guestIO("write -P 9 0 1M")
@@ -345,21 +346,21 @@ func TestAReaderThatStopsInTheMiddleOfAReplyCannotBlockQEMU(t *testing.T) {
 		t.Errorf("error %v", err)
 	}
 	b.must(c.End(t.Context(), false))
-	b.viewless(100)
+	b.wantNoCapture(100)
 }
 
 func TestScratchVolumesAreDeletedAfterAPowerLoss(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.start(100)
 	c := b.capture(capture.Request{Fleecing: "fast"})
 	b.write(100, 10)
-	b.onlyVolumes(100, 4)
-	b.starts(b.connect(c.Exports[firstDisk]), 1)
+	b.wantVolumeCount(100, 4)
+	b.wantFirstBytes(b.connect(c.Exports[firstDisk]), 1)
 	b.must(c.End(t.Context(), true))
-	b.onlyVolumes(100, 2)
-	b.viewless(100)
+	b.wantVolumeCount(100, 2)
+	b.wantNoCapture(100)
 
 	c = b.capture(capture.Request{Fleecing: "fast"})
 	b.stop(100)
@@ -367,7 +368,7 @@ func TestScratchVolumesAreDeletedAfterAPowerLoss(t *testing.T) {
 		t.Error(diff)
 	}
 	b.must(b.Scratch().Free(t.Context(), 100))
-	b.onlyVolumes(100, 2)
+	b.wantVolumeCount(100, 2)
 	if err := c.Check(t.Context(), errors.New("closed")); !strings.Contains(err.Error(), "guest 100 stopped") {
 		t.Errorf("error %v", err)
 	}
@@ -376,7 +377,7 @@ func TestScratchVolumesAreDeletedAfterAPowerLoss(t *testing.T) {
 
 func TestACaptureIncludesTheFirmwareVariablesAndTheTPM(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
-	b := newBench(t)
+	b := newFixture(t)
 	if _, err := exec.LookPath(qemu.Emulator); err != nil {
 		t.Skip("needs " + qemu.Emulator)
 	}
@@ -419,7 +420,7 @@ func TestACaptureIncludesTheFirmwareVariablesAndTheTPM(t *testing.T) {
 }
 
 // withGuestAgent replaces the socket of the guest agent of guest 100 with a fake agent. frozen runs inside the freeze.
-func (b *bench) withGuestAgent(frozen func()) *qgatest.Agent {
+func (b *fixture) withGuestAgent(frozen func()) *qgatest.Agent {
 	b.t.Helper()
 	inside, socket := qgatest.Start(), b.process(100).Spec().AgentSocket()
 	b.t.Cleanup(inside.Close)
@@ -432,7 +433,7 @@ func (b *bench) withGuestAgent(frozen func()) *qgatest.Agent {
 
 func TestFileSystemsAreFrozenOnlyWhileCaptureStarts(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw, storage.Raw)
 	b.set(100, "agent", "1")
 	b.start(100)
@@ -448,27 +449,27 @@ func TestFileSystemsAreFrozenOnlyWhileCaptureStarts(t *testing.T) {
 	const freeze, thaw = "guest-fsfreeze-freeze", "guest-fsfreeze-thaw"
 	c := b.capture(capture.Request{})
 	wantCommands(freeze, thaw)
-	b.starts(b.connect(c.Exports[firstDisk]), 7)
+	b.wantFirstBytes(b.connect(c.Exports[firstDisk]), 7)
 	b.must(c.End(t.Context(), true))
 
 	b.set(100, "agent", "1,freeze-fs-on-backup=0")
 	b.must(b.capture(capture.Request{}).End(t.Context(), true))
 	wantCommands(freeze, thaw)
 
-	// An agent dies at the instant.
+	// The node's agent dies while the guest is frozen for the capture.
 	b.lockForBackup(100)
 	b.must(errors.Join(b.process(100).NoteCapture(recorded), b.process(100).Execute(t.Context(), "stop", nil, nil)))
 	b.adopt(100)
 	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	wantCommands(freeze, thaw, thaw)
-	b.runs(100)
-	b.unlocked(100)
-	b.viewless(100)
+	b.wantQEMURunning(100)
+	b.wantUnlocked(100)
+	b.wantNoCapture(100)
 }
 
 func TestVMLeftPausedByInterruptedBackupIsResumed(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	b.set(100, "freeze", "1")
 	b.lockForBackup(100)
@@ -480,11 +481,11 @@ func TestVMLeftPausedByInterruptedBackupIsResumed(t *testing.T) {
 	b.set(100, "freeze", "0")
 	b.lockForBackup(100)
 	b.must(b.Reconcile(t.Context(), 100, t.Logf))
-	b.runs(100)
+	b.wantQEMURunning(100)
 }
 
 func TestBackupReaderDoesNotLockDisksOfStoppedHAGuest(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.set(100, "virtio1", "nas:100/vm-100-disk-1.raw,backup=0")
 	c := b.capture(capture.Request{Track: "repo"})
@@ -496,7 +497,7 @@ func TestBackupReaderDoesNotLockDisksOfStoppedHAGuest(t *testing.T) {
 	image, err := nbd.ReadUnlocked(t.Context(), path, "qcow2")
 	b.must(err)
 	defer image.Abort()
-	b.starts(image.Conn, 1)
+	b.wantFirstBytes(image.Conn, 1)
 	b.must(c.Confirm(t.Context()))
 
 	b.start(100)
@@ -507,7 +508,7 @@ func TestBackupReaderDoesNotLockDisksOfStoppedHAGuest(t *testing.T) {
 }
 
 func TestContainerBackupLockIsRemovedWithItsCapture(t *testing.T) {
-	b, _ := containerBench(t)
+	b, _ := containerFixture(t)
 	b.lockForBackup(200)
 	busy := errors.New("still mounted")
 	b.ReleaseContainer = func(context.Context, model.VMID) error { return busy }
@@ -516,5 +517,5 @@ func TestContainerBackupLockIsRemovedWithItsCapture(t *testing.T) {
 	}
 	busy = nil
 	b.must(b.Reconcile(t.Context(), 200, t.Logf))
-	b.unlocked(200)
+	b.wantUnlocked(200)
 }

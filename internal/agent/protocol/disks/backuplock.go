@@ -66,7 +66,7 @@ func (s *Service) UnlockAfterBackup(ctx context.Context, id model.VMID) error {
 	return s.backupLocks().Of(id).Delete()
 }
 
-// BackupsLeft lists the guests for which an interrupted backup may have left something that SweepBackup deletes.
+// BackupsLeft lists the guests that may have leftovers of an interrupted backup, which SweepBackup deletes.
 func (s *Service) BackupsLeft() []model.VMID {
 	ids := s.Scratch().GuestsWithVolumes()
 	for _, e := range s.backupLocks().Entries() {
@@ -76,7 +76,7 @@ func (s *Service) BackupsLeft() []model.VMID {
 }
 
 // SweepBackup deletes the scratch volumes of an interrupted backup, and the record of a lock that is gone, also if the
-// guest has left this node. The caller holds the guest's lock, and QEMU has no view.
+// guest has left this node. The caller holds the guest's lock, and QEMU has no point-in-time view of its disks.
 func (s *Service) SweepBackup(ctx context.Context, id model.VMID) error {
 	conf, err := s.Files.Read(ctx, id)
 	if errors.Is(err, model.ErrNotFound) || err == nil && conf.Lock() != pveconf.LockBackup {

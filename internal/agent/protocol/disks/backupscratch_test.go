@@ -23,7 +23,7 @@ import (
 )
 
 // captureTwoExtents captures guest 100, whose disk of 64 MiB has 4 MiB of data at its start and in its middle.
-func (b *bench) captureTwoExtents() (*capture.Capture, backup.Request) {
+func (b *fixture) captureTwoExtents() (*capture.Capture, backup.Request) {
 	b.guest(100, storage.Raw)
 	b.must(b.Resize(b.t.Context(), 100, "virtio0", disks.Size{Bytes: 64 << 20}, b.t.Logf))
 	b.start(100)
@@ -42,7 +42,7 @@ func (b *bench) captureTwoExtents() (*capture.Capture, backup.Request) {
 
 func TestAScratchImageKeepsOnlyWhatTheBackupHasYetToRead(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
-	b := newBench(t)
+	b := newFixture(t)
 	c, request := b.captureTwoExtents()
 	scratch, _ := b.path("fast:100/vm-100-fleece-0.raw")
 	var usedMiB []int64
@@ -70,7 +70,7 @@ func TestAScratchImageKeepsOnlyWhatTheBackupHasYetToRead(t *testing.T) {
 		t.Errorf("a capture with discarded ranges counts as broken: %v", err)
 	}
 	b.must(c.End(t.Context(), true))
-	b.viewless(100)
+	b.wantNoCapture(100)
 
 	file, want := filepath.Join(t.TempDir(), "restored.raw"), make([]byte, 64<<20)
 	b.must(errors.Join(os.WriteFile(file, nil, 0o600), os.Truncate(file, 64<<20)))
@@ -82,12 +82,12 @@ func TestAScratchImageKeepsOnlyWhatTheBackupHasYetToRead(t *testing.T) {
 		t.Error("the backup differs from the disk at the instant of the capture")
 	}
 	b.stop(100)
-	b.holds(100, 9)
+	b.wantContent(100, 9)
 }
 
 func TestADiscardedRangeIsNeverReadAgain(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
-	b := newBench(t)
+	b := newFixture(t)
 	c, request := b.captureTwoExtents()
 	at := backup.Location{
 		Repository: &backup.Repository{Password: "correct-horse", Cache: t.TempDir(), Path: t.TempDir()},
@@ -110,11 +110,11 @@ func TestADiscardedRangeIsNeverReadAgain(t *testing.T) {
 	}
 	b.must(c.End(t.Context(), false))
 	b.stop(100)
-	b.holds(100, 1)
+	b.wantContent(100, 1)
 }
 
 // captureNode gives guest 100 a disk with that block node, captures it, and starts a write to its first cluster.
-func (b *bench) captureNode(node map[string]any) (*capture.Live, backup.Export) {
+func (b *fixture) captureNode(node map[string]any) (*capture.Live, backup.Export) {
 	ctx := b.t.Context()
 	b.guest(100, storage.Raw)
 	b.start(100)
@@ -150,7 +150,7 @@ func (b *bench) captureNode(node map[string]any) (*capture.Live, backup.Export) 
 
 func TestACaptureOutlastsAStallOfTheGuestsStorage(t *testing.T) {
 	testutil.Slow(t, "waits for a disk that takes 30 s to respond")
-	b := newBench(t)
+	b := newFixture(t)
 	_, export := b.captureNode(map[string]any{"driver": "null-co", "size": 1 << 20, "latency-ns": 30 * time.Second})
 	image := b.connect(export)
 	if _, err := image.Read(make([]byte, 512), 512<<10); err != nil { // it returns after the copy for the write
@@ -163,7 +163,7 @@ func TestACaptureOutlastsAStallOfTheGuestsStorage(t *testing.T) {
 
 func TestAFailureOfTheGuestsStorageIsNotBlamedOnTheScratchImage(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
-	b := newBench(t)
+	b := newFixture(t)
 	live, export := b.captureNode(map[string]any{
 		"driver": "blkdebug", "image": map[string]any{"driver": "null-co", "size": 1 << 20},
 		"inject-error": []any{map[string]any{"event": "none", "iotype": "read", "sector": 100}},

@@ -9,7 +9,7 @@ import (
 )
 
 func TestCopiesOfARunningGuestKeepToTheBandwidthLimit(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	path, format := b.path("nas:100/vm-100-disk-0.qcow2")
 	b.io(path, format, "write -P 7 64k 960k")
@@ -27,6 +27,6 @@ func TestCopiesOfARunningGuestKeepToTheBandwidthLimit(t *testing.T) {
 		return b.Move(ctx, 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"}, t.Logf)
 	})
 	b.stop(100)
-	b.holds(100, 1)
-	b.holds(101, 1)
+	b.wantContent(100, 1)
+	b.wantContent(101, 1)
 }

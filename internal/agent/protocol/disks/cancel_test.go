@@ -66,27 +66,27 @@ func (s *cancellingStorage) want(changes ...string) {
 
 const twoDisks = "virtio0: big:vm-100-disk-0\nvirtio1: big:vm-100-disk-1\n"
 
-// cancellingBench has the stopped guest 100 with two disks and the given snapshots. The context is the task's.
-func cancellingBench(t *testing.T, during string, snapshots ...string) (context.Context, *bench, *cancellingStorage) {
+// cancellingFixture has the stopped guest 100 with two disks and the given snapshots. The context is the task's.
+func cancellingFixture(t *testing.T, during string, snapshots ...string) (context.Context, *fixture, *cancellingStorage) {
 	conf := twoDisks
 	for _, name := range snapshots {
 		conf += "\n[" + name + "]\n" + twoDisks
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(cancel)
-	b, s := slowBench(t, false, conf), &cancellingStorage{t: t, have: snapshots, during: during, cancel: cancel}
+	b, s := slowFixture(t, false, conf), &cancellingStorage{t: t, have: snapshots, during: during, cancel: cancel}
 	b.Storage = func(string) (storage.Driver, error) { return s, nil }
 	b.Shared, b.Now = func(string) bool { return false }, time.Now
 	return ctx, b, s
 }
 
-// cancelled checks that an operation was cancelled, and has left guest 100 unlocked with snapshots in these states.
-func (b *bench) cancelled(err error, states ...string) {
+// wantCancelled checks that an operation was cancelled, and has left guest 100 unlocked with snapshots in these states.
+func (b *fixture) wantCancelled(err error, states ...string) {
 	b.t.Helper()
 	if !errors.Is(err, context.Canceled) {
 		b.t.Errorf("got %v, want a cancellation", err)
 	}
-	b.unlocked(100)
+	b.wantUnlocked(100)
 	all, err := b.conf(100).Snapshots()
 	b.must(err)
 	if !slices.EqualFunc(all, states, func(s pveconf.Snapshot, state string) bool { return s.State == state }) {
@@ -100,32 +100,32 @@ func TestACancelledSnapshotFinishesItsDiskAndIsUndone(t *testing.T) {
 		"create 1": {"create 0", "create 1", "delete 0", "delete 1"},
 	} {
 		t.Run(during, func(t *testing.T) {
-			ctx, b, s := cancellingBench(t, during)
-			b.cancelled(b.Snapshot(ctx, 100, disks.SnapshotRequest{Name: "one"}, t.Logf))
+			ctx, b, s := cancellingFixture(t, during)
+			b.wantCancelled(b.Snapshot(ctx, 100, disks.SnapshotRequest{Name: "one"}, t.Logf))
 			s.want(want...)
 		})
 	}
 }
 
 func TestACancelledSnapshotLeavesTheVMRunning(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	b.cancelled(b.Snapshot(ctx, 100, disks.SnapshotRequest{Name: "one"}, func(format string, args ...any) {
+	b.wantCancelled(b.Snapshot(ctx, 100, disks.SnapshotRequest{Name: "one"}, func(format string, args ...any) {
 		if strings.HasPrefix(fmt.Sprintf(format, args...), "creating QEMU snapshot") {
 			cancel()
 		}
 	}))
-	b.runs(100)
+	b.wantQEMURunning(100)
 	b.must(b.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "one"}, t.Logf)) // the name is free in the image
 }
 
 func TestACancelledDeletionStopsBetweenDisksAndCanBeRepeated(t *testing.T) {
 	for _, force := range []bool{false, true} {
-		ctx, b, s := cancellingBench(t, "delete 0", "one")
-		b.cancelled(b.DeleteSnapshot(ctx, 100, "one", force, t.Logf), pveconf.SnapshotDelete)
+		ctx, b, s := cancellingFixture(t, "delete 0", "one")
+		b.wantCancelled(b.DeleteSnapshot(ctx, 100, "one", force, t.Logf), pveconf.SnapshotDelete)
 		s.want("delete 0")
 		if err := b.CheckRollback(t.Context(), 100, "one"); err == nil {
 			t.Error("a partly deleted snapshot can be rolled back to")
@@ -138,7 +138,7 @@ func TestACancelledDeletionStopsBetweenDisksAndCanBeRepeated(t *testing.T) {
 }
 
 func TestADeletionThatIsCancelledAtItsLastDiskFinishes(t *testing.T) {
-	ctx, b, _ := cancellingBench(t, "delete 1", "one")
+	ctx, b, _ := cancellingFixture(t, "delete 1", "one")
 	b.must(b.DeleteSnapshot(ctx, 100, "one", false, t.Logf))
 	if b.files[100] != twoDisks {
 		t.Errorf("the configuration is:\n%s", b.files[100])
@@ -146,7 +146,7 @@ func TestADeletionThatIsCancelledAtItsLastDiskFinishes(t *testing.T) {
 }
 
 func TestARollbackThatIsCancelledEarlyNeitherStopsTheVMNorChangesItsDisks(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.must(b.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "one"}, t.Logf))
 	b.write(100, 2)
@@ -161,16 +161,16 @@ func TestARollbackThatIsCancelledEarlyNeitherStopsTheVMNorChangesItsDisks(t *tes
 		}
 		return open(name)
 	}
-	b.cancelled(b.Rollback(ctx, 100, "one", false, t.Logf), "")
+	b.wantCancelled(b.Rollback(ctx, 100, "one", false, t.Logf), "")
 	if b.process(100) == nil {
 		t.Fatal("the guest was stopped")
 	}
 	b.stop(100)
-	b.holds(100, 2)
+	b.wantContent(100, 2)
 }
 
 func TestARollbackThatIsCancelledBeforeItsLockChangesNoDisk(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.must(b.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "one"}, t.Logf))
 	b.write(100, 2)
@@ -178,13 +178,13 @@ func TestARollbackThatIsCancelledBeforeItsLockChangesNoDisk(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	b.Guests = cancelsAfterStop{b, cancel}
-	b.cancelled(b.Rollback(ctx, 100, "one", false, t.Logf), "")
-	b.holds(100, 2)
+	b.wantCancelled(b.Rollback(ctx, 100, "one", false, t.Logf), "")
+	b.wantContent(100, 2)
 }
 
 // cancelsAfterStop cancels the task as soon as it has stopped the guest.
 type cancelsAfterStop struct {
-	*bench
+	*fixture
 	cancel func()
 }
 
@@ -194,7 +194,7 @@ type cancellingProcess struct {
 }
 
 func (c cancelsAfterStop) Process(id model.VMID) (disks.Process, error) {
-	p, err := c.bench.Process(id)
+	p, err := c.fixture.Process(id)
 	return cancellingProcess{p, c.cancel}, err
 }
 
@@ -204,8 +204,8 @@ func (p cancellingProcess) End(ctx context.Context) error {
 }
 
 func TestARollbackThatHasChangedADiskFinishes(t *testing.T) {
-	ctx, b, s := cancellingBench(t, "roll back 0", "one")
+	ctx, b, s := cancellingFixture(t, "roll back 0", "one")
 	b.must(b.Rollback(ctx, 100, "one", false, t.Logf))
 	s.want("roll back 0", "roll back 1")
-	b.unlocked(100)
+	b.wantUnlocked(100)
 }

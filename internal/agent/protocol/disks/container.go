@@ -38,7 +38,8 @@ type Container interface {
 	Volumes() []ServedVolume
 	// CheckListed returns an error if it uses a volume that its configuration lacks.
 	CheckListed(mounts []pveconf.Mount) error
-	// FreezeFilesystems writes out all file systems and blocks writes until Thaw, or until the agent exits.
+	// FreezeFilesystems writes out all file systems and blocks writes until Thaw, or until the agent (the per-node
+	// daemon) exits.
 	FreezeFilesystems(ctx context.Context) error
 	// Thaw is idempotent.
 	Thaw(ctx context.Context) error

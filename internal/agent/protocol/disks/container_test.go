@@ -16,12 +16,12 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// firstContainer is the lowest ID that a bench treats as a container.
+// firstContainer is the lowest ID that the fixture treats as a container.
 const firstContainer = 200
 
 // fakeContainers records the calls of the container runtime. Only container 200 can run.
 type fakeContainers struct {
-	b       *bench
+	b       *fixture
 	running bool
 	calls   []string
 	// failing is a call that fails.
@@ -93,10 +93,10 @@ func (f *fakeContainers) End(context.Context) error                 { f.running 
 
 const containerRoot = "nas:200/vm-200-disk-0.qcow2"
 
-// containerBench has the stopped container 200 with rootfs and mp0, and the container 210 with only a rootfs line.
-func containerBench(t *testing.T) (*bench, *fakeContainers) {
+// containerFixture has the stopped container 200 with rootfs and mp0, and the container 210 with only a rootfs line.
+func containerFixture(t *testing.T) (*fixture, *fakeContainers) {
 	t.Helper()
-	b := newBench(t)
+	b := newFixture(t)
 	f := &fakeContainers{b: b}
 	b.Containers = f
 	for range 2 {
@@ -110,7 +110,7 @@ func containerBench(t *testing.T) (*bench, *fakeContainers) {
 	return b, f
 }
 
-func (b *bench) has(id model.VMID, key, want string) {
+func (b *fixture) wantValue(id model.VMID, key, want string) {
 	b.t.Helper()
 	if got, _ := b.conf(id).Get(key); got != want {
 		b.t.Errorf("%s of guest %s is %q, want %q", key, id, got, want)
@@ -118,7 +118,7 @@ func (b *bench) has(id model.VMID, key, want string) {
 }
 
 func TestAContainerIsFrozenOnlyWhileItsSnapshotIsTaken(t *testing.T) {
-	b, f := containerBench(t)
+	b, f := containerFixture(t)
 	b.snapshot(200, "stopped", false)
 	f.want("")
 	b.write(200, 10)
@@ -135,7 +135,7 @@ func TestAContainerIsFrozenOnlyWhileItsSnapshotIsTaken(t *testing.T) {
 			t.Errorf("the snapshot succeeded although %s failed", failing)
 		}
 		f.want(want + undo)
-		b.unlocked(200)
+		b.wantUnlocked(200)
 	}
 
 	b.must(b.Edit(t.Context(), 200, "leave a snapshot unfinished", func(conf *pveconf.Guest) error {
@@ -146,22 +146,22 @@ func TestAContainerIsFrozenOnlyWhileItsSnapshotIsTaken(t *testing.T) {
 
 	b.must(b.Rollback(t.Context(), 200, "stopped", false, t.Logf))
 	f.want("end")
-	b.holds(200, 1)
-	if got, want := b.names(200), "stopped>running >stopped stopped>"; got != want {
+	b.wantContent(200, 1)
+	if got, want := b.snapshotTree(200), "stopped>running >stopped stopped>"; got != want {
 		t.Errorf("tree %q, want %q", got, want)
 	}
 }
 
 func TestReplicationFlushesARunningContainer(t *testing.T) {
-	b, f := containerBench(t)
+	b, f := containerFixture(t)
 	f.running = true
 	b.must(b.SnapshotForSync(t.Context(), 200, []string{containerRoot}, "rep_200-0_1", nil))
 	f.want("freeze, thaw")
-	b.unlocked(200)
+	b.wantUnlocked(200)
 }
 
 func TestOfflineOperationsRefuseRunningContainer(t *testing.T) {
-	b, f := containerBench(t)
+	b, f := containerFixture(t)
 	f.running = true
 	ctx := t.Context()
 	_, reassign := b.PlanReassign(ctx, 200, disks.ReassignRequest{Disk: "mp0", Target: 210, TargetDisk: "mp0"})
@@ -179,7 +179,7 @@ func TestOfflineOperationsRefuseRunningContainer(t *testing.T) {
 }
 
 func TestUnsupportedContainerOperationsAreRefused(t *testing.T) {
-	b, _ := containerBench(t)
+	b, _ := containerFixture(t)
 	b.guest(100)
 	ctx := t.Context()
 	reassign := func(disk string, target model.VMID) error {
@@ -205,37 +205,37 @@ func TestUnsupportedContainerOperationsAreRefused(t *testing.T) {
 }
 
 func TestTheCloneOfAContainerHasItsOwnIdentity(t *testing.T) {
-	b, f := containerBench(t)
+	b, f := containerFixture(t)
 	b.must(b.Clone(t.Context(), 200, disks.CloneRequest{NewID: 201, Storage: "fast"}, t.Logf))
 	f.want("reset 201 (clone)")
-	b.has(201, "hostname", "CT201")
-	b.has(201, "net0", "name=eth0,bridge=vmbr0,hwaddr=BC:24:11:00:00:01,ip=dhcp")
-	b.has(201, "mp0", "fast:201/vm-201-disk-1.qcow2,mp=/data,size=1M")
-	b.holds(201, 1)
-	b.unlocked(201)
+	b.wantValue(201, "hostname", "CT201")
+	b.wantValue(201, "net0", "name=eth0,bridge=vmbr0,hwaddr=BC:24:11:00:00:01,ip=dhcp")
+	b.wantValue(201, "mp0", "fast:201/vm-201-disk-1.qcow2,mp=/data,size=1M")
+	b.wantContent(201, 1)
+	b.wantUnlocked(201)
 
 	b.must(b.Template(t.Context(), 200, "", t.Logf))
-	b.has(200, "rootfs", "nas:200/base-200-disk-0.qcow2,size=1M")
+	b.wantValue(200, "rootfs", "nas:200/base-200-disk-0.qcow2,size=1M")
 	b.must(b.Clone(t.Context(), 200, disks.CloneRequest{NewID: 202, Set: map[string]string{"hostname": "two"}}, t.Logf))
-	b.has(202, "hostname", "two")
-	b.holds(202, 1)
+	b.wantValue(202, "hostname", "two")
+	b.wantContent(202, 1)
 
 	f.failing = "reset 203 (clone)"
 	if err := b.Clone(t.Context(), 200, disks.CloneRequest{NewID: 203}, t.Logf); err == nil || b.files[203] != "" {
 		t.Errorf("a clone with its source's identity was kept: %v", err)
 	}
-	b.onlyVolumes(203, 0)
+	b.wantVolumeCount(203, 0)
 }
 
 func TestAContainersFileSystemGrowsWithItsVolume(t *testing.T) {
-	b, f := containerBench(t)
+	b, f := containerFixture(t)
 	b.must(b.Resize(t.Context(), 200, "rootfs", disks.Size{Bytes: 2 << 20}, t.Logf))
 	f.want("grow " + containerRoot)
-	b.has(200, "rootfs", containerRoot+",size=2M")
+	b.wantValue(200, "rootfs", containerRoot+",size=2M")
 	f.running = true
 	b.must(b.Resize(t.Context(), 200, "mp0", disks.Size{Bytes: 2 << 20, More: true}, t.Logf))
 	f.want("grow mp0 to 3145728")
-	b.has(200, "mp0", "nas:200/vm-200-disk-1.qcow2,mp=/data,size=3M")
+	b.wantValue(200, "mp0", "nas:200/vm-200-disk-1.qcow2,mp=/data,size=3M")
 
 	f.running = false
 	b.files[201] = b.files[200]
@@ -245,10 +245,10 @@ func TestAContainersFileSystemGrowsWithItsVolume(t *testing.T) {
 }
 
 func TestAContainersVolumeMovesToAnotherStorageAndContainer(t *testing.T) {
-	b, _ := containerBench(t)
+	b, _ := containerFixture(t)
 	b.must(b.Move(t.Context(), 200, disks.MoveRequest{Disk: "mp0", Storage: "fast", Delete: true}, t.Logf))
-	b.has(200, "mp0", "fast:200/vm-200-disk-0.qcow2,mp=/data,size=1M")
-	b.holds(200, 1)
+	b.wantValue(200, "mp0", "fast:200/vm-200-disk-0.qcow2,mp=/data,size=1M")
+	b.wantContent(200, 1)
 	plan := testutil.Value(b.PlanReassign(t.Context(), 200, disks.ReassignRequest{
 		Disk: "mp0", Target: 210, TargetDisk: "mp3",
 	}))(t)
@@ -256,5 +256,5 @@ func TestAContainersVolumeMovesToAnotherStorageAndContainer(t *testing.T) {
 	if got, want := plan.Value(volume), "fast:210/vm-210-disk-0.qcow2,mp=/data,size=1M"; got != want {
 		t.Errorf("the target gets %q, want %q", got, want)
 	}
-	b.has(200, "mp0", "")
+	b.wantValue(200, "mp0", "")
 }

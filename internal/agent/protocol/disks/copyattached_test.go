@@ -11,7 +11,7 @@ import (
 func TestAttachedVolumeIsCopiedWhileGuestRuns(t *testing.T) {
 	const volume = "nas:100/vm-100-disk-0.raw"
 	a := storage.Allocation{VMID: 9999, Name: "vm-9999-partial"}
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	if _, err := b.CopyAttached(t.Context(), 100, volume, a, t.Logf); !errors.Is(err, model.ErrNotFound) {
 		t.Errorf("a stopped guest: %v", err)
@@ -19,7 +19,7 @@ func TestAttachedVolumeIsCopiedWhileGuestRuns(t *testing.T) {
 	b.start(100)
 	v, err := b.CopyAttached(whileCopying(t, func() { b.write(100, 10) }), 100, volume, a, t.Logf)
 	b.must(err)
-	b.runs(100)
+	b.wantQEMURunning(100)
 	b.write(100, 20)
 	if v.ID != "nas:9999/vm-9999-partial.raw" {
 		t.Errorf("the copy is %+v", v)

@@ -29,15 +29,15 @@ const (
 	LockSuspended  = pveconf.LockSuspended
 )
 
-// Files gives access to the guests' configurations in the store.
+// Files gives access to the guests' configurations in the store (the cluster's etcd).
 type Files interface {
 	// Read reads a guest's configuration linearizably. It returns model.ErrNotFound if this node does not own the
 	// guest.
 	Read(ctx context.Context, id model.VMID) (*pveconf.Guest, error)
 	// Edit changes it with compare-and-swap, and calls f again after a conflict.
 	Edit(ctx context.Context, id model.VMID, what string, f func(*pveconf.Guest) error) error
-	// Create creates a new guest's configuration on this node, with a copy of the firewall of the guest like. pool may
-	// be "". It returns model.ErrExists if the ID is taken.
+	// Create creates a new guest's configuration on this node, with a copy of the firewall rules of the guest with the
+	// ID like. pool may be "". It returns model.ErrExists if the ID is taken.
 	Create(ctx context.Context, id, like model.VMID, conf *pveconf.Guest, pool string) error
 	// Remove undoes Create.
 	Remove(ctx context.Context, id model.VMID) error
@@ -55,7 +55,7 @@ type Process interface {
 	GiveSocket(ctx context.Context, socket *os.File, name string) error
 	Running() bool
 	Done() <-chan struct{}
-	// Capture returns what NoteCapture has last recorded, even before an agent restart.
+	// Capture returns what NoteCapture has last recorded, even before a restart of the agent (the per-node daemon).
 	Capture() qemu.Capture
 	NoteCapture(c qemu.Capture) error
 	Mover
@@ -78,7 +78,8 @@ type Guests interface {
 	Process(id model.VMID) (Process, error)
 	// Start starts a guest, from a saved memory state unless from is nil.
 	Start(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf Logf) error
-	// Guard tells this node's guard which storages the guest's process now writes to, if the guest is under the guard.
+	// Guard tells the guard (the node's self-fencing daemon) which storages the guest's process now writes to, if the
+	// guest is registered with it.
 	Guard(ctx context.Context, id model.VMID) error
 }
 
@@ -117,7 +118,7 @@ type Service struct {
 	Now          func() time.Time
 	// Hold keeps storages configured until release is called. It may be nil.
 	Hold func(ctx context.Context, what string, storages ...string) (release func(), err error)
-	// Quotas may be nil.
+	// Quotas enforces the limits of pools. It may be nil.
 	Quotas quota.Gate
 	// NewUUID and NewMAC generate a guest's new identity.
 	NewUUID, NewMAC func() string

@@ -19,12 +19,12 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-func (b *bench) snapshot(id model.VMID, name string, memory bool) {
+func (b *fixture) snapshot(id model.VMID, name string, memory bool) {
 	b.t.Helper()
 	b.must(b.Snapshot(b.t.Context(), id, disks.SnapshotRequest{Name: name, Memory: memory}, b.t.Logf))
 }
 
-func (b *bench) names(id model.VMID) string {
+func (b *fixture) snapshotTree(id model.VMID) string {
 	b.t.Helper()
 	all, err := b.conf(id).Snapshots()
 	b.must(err)
@@ -35,7 +35,7 @@ func (b *bench) names(id model.VMID) string {
 	return strings.Join(append(names, b.conf(id).Parent()+">"), " ")
 }
 
-func (b *bench) unlocked(id model.VMID) {
+func (b *fixture) wantUnlocked(id model.VMID) {
 	b.t.Helper()
 	if lock := b.conf(id).Lock(); lock != "" {
 		b.t.Errorf("guest %s is locked: %s", id, lock)
@@ -43,7 +43,7 @@ func (b *bench) unlocked(id model.VMID) {
 }
 
 func TestGuestRollsBackToEachSnapshot(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.QCOW2)
 	b.snapshot(100, "one", false)
 	b.write(100, 10)
@@ -52,25 +52,25 @@ func TestGuestRollsBackToEachSnapshot(t *testing.T) {
 	b.write(100, 20)
 	b.snapshot(100, "three", false)
 	b.write(100, 30)
-	if got, want := b.names(100), ">one two>three one>two three>"; got != want {
+	if got, want := b.snapshotTree(100), ">one two>three one>two three>"; got != want {
 		t.Errorf("tree %q, want %q", got, want)
 	}
 	b.must(b.DeleteSnapshot(t.Context(), 100, "two", false, t.Logf)) // in the middle, while it runs
-	if got, want := b.names(100), ">one one>three three>"; got != want {
+	if got, want := b.snapshotTree(100), ">one one>three three>"; got != want {
 		t.Errorf("tree %q, want %q", got, want)
 	}
 	b.must(b.Rollback(t.Context(), 100, "three", false, t.Logf))
 	if b.process(100) != nil {
 		t.Error("the guest is running after a rollback without saved memory")
 	}
-	b.holds(100, 20)
+	b.wantContent(100, 20)
 	b.must(b.Rollback(t.Context(), 100, "one", true, t.Logf))
 	if b.process(100) == nil {
 		t.Fatal("the guest is not running")
 	}
 	b.stop(100)
-	b.holds(100, 1)
-	b.unlocked(100)
+	b.wantContent(100, 1)
+	b.wantUnlocked(100)
 	if err := b.CheckRollback(t.Context(), 100, "two"); !errors.Is(err, model.ErrNotFound) {
 		t.Errorf("a deleted snapshot: %v", err)
 	}
@@ -78,7 +78,7 @@ func TestGuestRollsBackToEachSnapshot(t *testing.T) {
 
 // After a failover, the volumes have only the snapshots of replication.
 func TestVolumeWithoutTheSnapshotKeepsReplicationSnapshots(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.snapshot(100, "one", false)
 	volume, snaps := b.conf(100).OwnDisks()[0].Value, b.storages["nas"].(storage.Snapshotter)
@@ -96,7 +96,7 @@ func TestVolumeWithoutTheSnapshotKeepsReplicationSnapshots(t *testing.T) {
 }
 
 func TestForeignSnapshotWithTheSameNameIsKept(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.QCOW2)
 	volume, snaps := b.conf(100).OwnDisks()[1].Value, b.storages["nas"].(storage.Snapshotter)
 	b.must(snaps.Snapshot(t.Context(), volume, "one"))
@@ -107,11 +107,11 @@ func TestForeignSnapshotWithTheSameNameIsKept(t *testing.T) {
 	if got, err := snaps.Snapshots(t.Context(), volume); err != nil || len(got) != 1 {
 		t.Errorf("left over: %v, %v", got, err)
 	}
-	b.unlocked(100)
+	b.wantUnlocked(100)
 }
 
 func TestSnapshotOfARawDiskFailsWithTheRemedy(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	raw, _ := b.path("nas:100/vm-100-disk-1.raw")
 	b.must(os.Truncate(raw, 8<<20))
@@ -127,7 +127,7 @@ func TestSnapshotOfARawDiskFailsWithTheRemedy(t *testing.T) {
 }
 
 func TestSnapshotIsDeletedEvenIfNoNewOneIsPossible(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	b.snapshot(100, "one", false)
 	volume := b.conf(100).OwnDisks()[0].Value
@@ -141,7 +141,7 @@ func TestSnapshotIsDeletedEvenIfNoNewOneIsPossible(t *testing.T) {
 }
 
 func TestGuestResumesFromSavedMemory(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	b.snapshot(100, "live", true)
@@ -155,13 +155,13 @@ func TestGuestResumesFromSavedMemory(t *testing.T) {
 	}
 	b.must(b.DeleteSnapshot(t.Context(), 100, "live", false, t.Logf))
 	b.stop(100)
-	b.holds(100, 1)
-	b.onlyVolumes(100, 1)
+	b.wantContent(100, 1)
+	b.wantVolumeCount(100, 1)
 }
 
 // An imported guest can have snapshots with a memory state of Proxmox VE.
 func TestMemorySavedByProxmoxVEIsNotResumed(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.snapshot(100, "old", false)
 	b.must(b.Edit(t.Context(), 100, "add a saved memory state", func(conf *pveconf.Guest) error {
@@ -175,12 +175,12 @@ func TestMemorySavedByProxmoxVEIsNotResumed(t *testing.T) {
 	if b.process(100) != nil {
 		t.Error("the guest is running")
 	}
-	b.holds(100, 1)
-	b.unlocked(100)
+	b.wantContent(100, 1)
+	b.wantUnlocked(100)
 }
 
-// onlyVolumes checks the number of a guest's volumes on all storages.
-func (b *bench) onlyVolumes(id model.VMID, want int) {
+// wantVolumeCount checks the number of a guest's volumes on all storages.
+func (b *fixture) wantVolumeCount(id model.VMID, want int) {
 	b.t.Helper()
 	var got []string
 	for _, d := range b.storages {
@@ -198,7 +198,7 @@ func (b *bench) onlyVolumes(id model.VMID, want int) {
 }
 
 func TestResizeGrowsDiskOnlineAndOffline(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.must(b.Resize(t.Context(), 100, "virtio0", disks.Size{Bytes: 2 << 20}, t.Logf))
 	b.start(100)
@@ -242,7 +242,7 @@ func TestResizeGrowsDiskOnlineAndOffline(t *testing.T) {
 
 // QEMU cannot enlarge a disk of which the guest sees only the beginning, so its volume must not grow either.
 func TestOnlineResizeIsRefusedIfDiskIsSmallerThanItsVolume(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	volume := b.conf(100).OwnDisks()[0].Value
 	b.Guests = fakeGuests{
@@ -261,7 +261,7 @@ func TestOnlineResizeIsRefusedIfDiskIsSmallerThanItsVolume(t *testing.T) {
 
 // A host device has no snapshots, and a clone would share it.
 func TestDiskThatIsNotAVolumeIsRefusedWithTheReason(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	const device = "scsi1 is the host path /dev/sdb"
 	b.must(b.Edit(t.Context(), 100, "add drives", func(conf *pveconf.Guest) error {
@@ -285,7 +285,7 @@ func TestDiskThatIsNotAVolumeIsRefusedWithTheReason(t *testing.T) {
 }
 
 func TestDiskSharedWithAnotherGuestIsProtected(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.must(b.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "one"}, t.Logf))
 	b.files[101] = b.files[100]
@@ -305,7 +305,7 @@ func TestDiskSharedWithAnotherGuestIsProtected(t *testing.T) {
 }
 
 func TestForeignSnapshotsPreventAPartialTemplate(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	disk := b.conf(100).OwnDisks()[0].Value
 	b.must(b.storages["nas"].(storage.Snapshotter).Snapshot(t.Context(), disk, "x1"))
@@ -328,7 +328,7 @@ func TestForeignSnapshotsPreventAPartialTemplate(t *testing.T) {
 }
 
 func TestTemplateCanConvertASingleDisk(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.QCOW2)
 	b.must(b.Template(t.Context(), 100, "virtio0", t.Logf))
 	conf := b.conf(100)
@@ -341,7 +341,7 @@ func TestTemplateCanConvertASingleDisk(t *testing.T) {
 }
 
 func TestCloneHasItsOwnCloudInitDrive(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.must(b.Files.Edit(t.Context(), 100, "add a drive", func(conf *pveconf.Guest) error {
 		return conf.Set("scsi9", "nas:100/vm-100-cloudinit.raw,media=cdrom,size=4M")
@@ -357,7 +357,7 @@ func TestCloneHasItsOwnCloudInitDrive(t *testing.T) {
 }
 
 func TestTheCopyOfAShrunkTPMStateHasItsFullSize(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100)
 	v, err := b.storages["nas"].Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw, Size: 4096})
 	b.must(err)
@@ -375,7 +375,7 @@ func TestTheCopyOfAShrunkTPMStateHasItsFullSize(t *testing.T) {
 }
 
 func TestRollbackDeletesANewerCloudInitDrive(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.snapshot(100, "one", false)
 	v, err := b.storages["nas"].Allocate(t.Context(), storage.Allocation{
@@ -386,16 +386,16 @@ func TestRollbackDeletesANewerCloudInitDrive(t *testing.T) {
 		return conf.Set("scsi9", v.ID+",media=cdrom")
 	}))
 	b.must(b.Rollback(t.Context(), 100, "one", false, t.Logf))
-	b.onlyVolumes(100, 1)
+	b.wantVolumeCount(100, 1)
 }
 
 func TestCloneHasSameDiskContentsAndNewIdentity(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	clone := func(r disks.CloneRequest) {
 		t.Helper()
 		b.must(b.Clone(t.Context(), 100, r, t.Logf))
-		b.unlocked(r.NewID)
+		b.wantUnlocked(r.NewID)
 	}
 	if err := b.CheckClone(t.Context(), 100, disks.CloneRequest{
 		NewID: 101, Linked: true,
@@ -415,7 +415,7 @@ func TestCloneHasSameDiskContentsAndNewIdentity(t *testing.T) {
 	b.write(103, 40)
 	b.stop(103)
 	for id, value := range map[model.VMID]int{101: 1, 102: 10, 103: 40, 104: 20, 100: 20} {
-		b.holds(id, value)
+		b.wantContent(id, value)
 	}
 	if got, want := b.conf(101).Name(), "web-2"; got != want {
 		t.Errorf("name %q, want %q", got, want)
@@ -432,21 +432,21 @@ func TestCloneHasSameDiskContentsAndNewIdentity(t *testing.T) {
 	}
 }
 
-// timed is a storage that records whether its copies have a deadline.
-type timed struct {
+// deadlineRecorder is a storage that records whether its copies have a deadline.
+type deadlineRecorder struct {
 	*dir.Driver
 	bounded bool
 }
 
-func (d *timed) Copy(ctx context.Context, a storage.Allocation, from storage.Source) (storage.Volume, error) {
+func (d *deadlineRecorder) Copy(ctx context.Context, a storage.Allocation, from storage.Source) (storage.Volume, error) {
 	_, d.bounded = ctx.Deadline()
 	return d.Driver.Copy(ctx, a, from)
 }
 
 func TestDiskCopyHasNoDeadline(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
-	d := &timed{Driver: b.storages["nas"].(*dir.Driver), bounded: true}
+	d := &deadlineRecorder{Driver: b.storages["nas"].(*dir.Driver), bounded: true}
 	b.storages["nas"] = d
 	b.must(b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, t.Logf))
 	if d.bounded {
@@ -455,7 +455,7 @@ func TestDiskCopyHasNoDeadline(t *testing.T) {
 }
 
 func TestSnapshotLeavesAPausedGuestPaused(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	b.must(b.process(100).Execute(t.Context(), "stop", nil, nil))
@@ -478,18 +478,18 @@ func TestSnapshotLeavesAPausedGuestPaused(t *testing.T) {
 }
 
 // failStep makes the configuration write with that description fail.
-func (b *bench) failStep(step string) {
-	b.fail = func(what string) error {
+func (b *fixture) failStep(step string) {
+	b.beforeWrite = func(what string) error {
 		if what != step {
 			return nil
 		}
-		b.fail = nil
+		b.beforeWrite = nil
 		return errors.New("no quorum")
 	}
 }
 
 func TestAGuestThatHasMigratedCanBeSavedWithItsMemory(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	p := b.process(100)
@@ -501,36 +501,36 @@ func TestAGuestThatHasMigratedCanBeSavedWithItsMemory(t *testing.T) {
 }
 
 func TestResumedGuestKeepsRunningIfItsStateCannotBeDiscarded(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	b.must(b.Suspend(t.Context(), 100, "", t.Logf))
 	b.must(b.Start(t.Context(), 100, b.conf(100).Suspended(), t.Logf))
 	b.failStep("discard the saved memory state")
-	b.must(b.Resume(t.Context(), 100, running{b, 100, b.process(100)}, t.Logf))
-	b.onlyVolumes(100, 1)
+	b.must(b.Resume(t.Context(), 100, runningProcess{b, 100, b.process(100)}, t.Logf))
+	b.wantVolumeCount(100, 1)
 	b.must(b.Reconcile(t.Context(), 100, t.Logf))
-	b.unlocked(100)
+	b.wantUnlocked(100)
 	if _, ok := b.conf(100).Get("vmstate"); ok {
 		t.Error("the configuration still refers to the memory state")
 	}
 }
 
 func TestACloneThatFailsLeavesNothing(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.failStep("record a cloned disk")
 	if err := b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101}, t.Logf); err == nil {
 		t.Error("the clone was created")
 	}
-	b.onlyVolumes(101, 0)
+	b.wantVolumeCount(101, 0)
 	if _, err := b.Read(t.Context(), 101); !errors.Is(err, model.ErrNotFound) {
 		t.Errorf("the clone's configuration: %v", err)
 	}
 }
 
 func TestALinkedCloneHasAllOfItsTPMsState(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.must(b.Edit(t.Context(), 100, "use the second disk as TPM state", func(conf *pveconf.Guest) error {
 		state, _ := conf.Get("virtio1")
@@ -543,23 +543,23 @@ func TestALinkedCloneHasAllOfItsTPMsState(t *testing.T) {
 	if path, format := b.path(state.Volume); format != storage.Raw || strings.Contains(state.Volume, "base") {
 		t.Errorf("the TPM state is %s, which swtpm cannot read", path)
 	}
-	b.holds(101, 1)
+	b.wantContent(101, 1)
 }
 
-// fileless is a storage that only QEMU can open.
-type fileless struct {
+// filelessStorage is a storage that only QEMU can open.
+type filelessStorage struct {
 	storage.Driver
 	storage.Copier
 }
 
-func (fileless) HasNoFiles() {}
+func (filelessStorage) HasNoFiles() {}
 
 func TestSavedMemoryPrefersAStorageWithFiles(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.QCOW2)
 	b.must(b.Move(t.Context(), 100, disks.MoveRequest{Disk: "virtio1", Storage: "fast", Delete: true}, t.Logf))
 	b.start(100)
-	b.storages["nas"] = fileless{b.storages["nas"], b.storages["nas"].(storage.Copier)}
+	b.storages["nas"] = filelessStorage{b.storages["nas"], b.storages["nas"].(storage.Copier)}
 	b.must(b.Suspend(t.Context(), 100, "", t.Logf))
 	if volume := b.conf(100).SavedMemory().Volume; !strings.HasPrefix(volume, "fast:") {
 		t.Errorf("the memory is in %s", volume)
@@ -567,8 +567,8 @@ func TestSavedMemoryPrefersAStorageWithFiles(t *testing.T) {
 }
 
 func TestTPMStateIsRefusedOnAStorageWithoutFiles(t *testing.T) {
-	b := newBench(t)
-	b.storages["ceph"] = fileless{b.storages["fast"], b.storages["fast"].(storage.Copier)}
+	b := newFixture(t)
+	b.storages["ceph"] = filelessStorage{b.storages["fast"], b.storages["fast"].(storage.Copier)}
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.must(b.Edit(t.Context(), 100, "use the second disk as TPM state", func(conf *pveconf.Guest) error {
 		state, _ := conf.Get("virtio1")
@@ -588,13 +588,13 @@ func TestTPMStateIsRefusedOnAStorageWithoutFiles(t *testing.T) {
 	b.must(b.CheckMove(t.Context(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "ceph"}))
 }
 
-// onDevice is a storage whose memory state volumes are a block device.
-type onDevice struct {
+// blockDeviceStorage is a storage whose memory state volumes are a block device.
+type blockDeviceStorage struct {
 	storage.Driver
 	device string
 }
 
-func (d onDevice) File(ctx context.Context, volume string) (string, storage.Format, error) {
+func (d blockDeviceStorage) File(ctx context.Context, volume string) (string, storage.Format, error) {
 	if _, _, err := d.Driver.File(ctx, volume); err != nil {
 		return "", "", err
 	}
@@ -602,7 +602,7 @@ func (d onDevice) File(ctx context.Context, volume string) (string, storage.Form
 }
 
 func TestGuestHibernatesToABlockDevice(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	image := filepath.Join(b.dir, "device")
 	b.must(os.WriteFile(image, nil, 0o600))
 	b.must(os.Truncate(image, 600<<20))
@@ -612,12 +612,12 @@ func TestGuestHibernatesToABlockDevice(t *testing.T) {
 	}
 	device := strings.TrimSpace(string(out))
 	t.Cleanup(func() { b.must(exec.CommandContext(context.Background(), "losetup", "--detach", device).Run()) })
-	b.storages["fast"] = onDevice{b.storages["fast"], device}
+	b.storages["fast"] = blockDeviceStorage{b.storages["fast"], device}
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	b.must(b.Suspend(t.Context(), 100, "fast", t.Logf))
 	b.must(b.Start(t.Context(), 100, b.conf(100).Suspended(), t.Logf))
-	b.must(b.Resume(t.Context(), 100, running{b, 100, b.process(100)}, t.Logf))
+	b.must(b.Resume(t.Context(), 100, runningProcess{b, 100, b.process(100)}, t.Logf))
 	if s, err := b.process(100).Status(t.Context()); err != nil || s.Status != "running" {
 		t.Errorf("the guest is %+v, %v", s, err)
 	}

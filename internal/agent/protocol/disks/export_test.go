@@ -11,10 +11,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// These give the package's external tests, which use the agenttest fixture, access to its internals.
-
 func TestExportWritesDiskOrSnapshotAndNeverOverwrites(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.snapshot(100, "one", false)
 	b.write(100, 10)

@@ -9,7 +9,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// volumeHolder is the process that has a running guest's volumes open: a VM's QEMU, or a container's storage daemon.
+// volumeHolder is the process that has a running guest's volumes open: a VM's QEMU, or a container's
+// qemu-storage-daemon.
 type volumeHolder interface {
 	do(ctx context.Context, command string, args, out any) error
 	guest() model.VMID

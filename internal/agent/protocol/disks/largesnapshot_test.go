@@ -14,7 +14,7 @@ import (
 func TestASnapshotOfALargeImageReadsAndWritesItsTablesOnce(t *testing.T) {
 	testutil.Slow(t, "preallocates the tables of 512 GiB")
 	const tables = 80 << 20 // 8 bytes in an L2 table and 2 in a refcount block for each cluster
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	path, _ := b.path(b.conf(100).OwnDisks()[0].Value)
 	create := exec.CommandContext(t.Context(), "qemu-img", "create", "-f", "qcow2",

@@ -35,8 +35,8 @@ func whileCopying(t *testing.T, f func()) context.Context {
 	})
 }
 
-// mountSmall mounts a file system of sizeMiB on a new directory of the bench.
-func (b *bench) mountSmall(name string, sizeMiB int) string {
+// mountSmall mounts a file system of sizeMiB on a new directory of the fixture.
+func (b *fixture) mountSmall(name string, sizeMiB int) string {
 	b.t.Helper()
 	path := filepath.Join(b.dir, name)
 	b.must(os.Mkdir(path, 0o755))
@@ -52,8 +52,8 @@ func fillUp(path string) {
 	_ = os.WriteFile(filepath.Join(path, "other"), make([]byte, 8<<20), 0o600) // fails when it is full
 }
 
-// viewless checks that QEMU has no nodes of a capture, and that no scratch image remains.
-func (b *bench) viewless(id model.VMID) {
+// wantNoCapture checks that QEMU has no nodes of a capture, and that no scratch image remains.
+func (b *fixture) wantNoCapture(id model.VMID) {
 	b.t.Helper()
 	var nodes json.RawMessage
 	b.must(b.process(id).Execute(b.t.Context(), "query-named-block-nodes", map[string]bool{"flat": true}, &nodes))
@@ -71,15 +71,15 @@ func (b *bench) viewless(id model.VMID) {
 }
 
 func TestACloneHasTheDisksAsTheyWereAtItsStart(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.start(100)
 	b.write(100, 5)
 	b.must(b.Clone(whileCopying(t, func() { b.write(100, 10) }), 100, disks.CloneRequest{NewID: 101}, t.Logf))
-	b.runs(100)
-	b.viewless(100)
+	b.wantQEMURunning(100)
+	b.wantNoCapture(100)
 	b.write(100, 20)
-	b.holds(101, 5)
+	b.wantContent(101, 5)
 
 	b.must(b.process(100).Execute(t.Context(), "stop", nil, nil))
 	b.must(b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 102}, t.Logf))
@@ -87,12 +87,12 @@ func TestACloneHasTheDisksAsTheyWereAtItsStart(t *testing.T) {
 		t.Errorf("a paused guest is %+v after a clone, %v", s, err)
 	}
 	b.stop(100)
-	b.holds(100, 20)
-	b.holds(102, 20)
+	b.wantContent(100, 20)
+	b.wantContent(102, 20)
 }
 
 func TestAGuestKeepsWritingWhenItsClonesStorageIsFull(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	path := b.mountSmall("small", 2)
 	var err error
@@ -106,16 +106,16 @@ func TestAGuestKeepsWritingWhenItsClonesStorageIsFull(t *testing.T) {
 	if !errors.Is(err, storage.ErrNoSpace) || !strings.Contains(err.Error(), "storage small is full") {
 		t.Errorf("error %v", err)
 	}
-	b.runs(100)
-	b.viewless(100)
+	b.wantQEMURunning(100)
+	b.wantNoCapture(100)
 	b.write(100, 10)
 	b.stop(100)
-	b.holds(100, 10)
-	b.onlyVolumes(101, 0)
+	b.wantContent(100, 10)
+	b.wantVolumeCount(101, 0)
 }
 
 func TestACancelledCloneReleasesItsSourceWhileTheCopyHangs(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	b.start(100)
 	var cancel func()
@@ -129,7 +129,7 @@ func TestACancelledCloneReleasesItsSourceWhileTheCopyHangs(t *testing.T) {
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("error %v", err)
 	}
-	b.viewless(100)
+	b.wantNoCapture(100)
 	b.stop(100)
-	b.holds(100, 10)
+	b.wantContent(100, 10)
 }

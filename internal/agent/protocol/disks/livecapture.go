@@ -29,7 +29,7 @@ type liveCapture struct {
 	end func(ctx context.Context, stored bool) error
 }
 
-// writes reports whether QEMU or the TPM can write a disk.
+// writes reports whether QEMU or the TPM emulator can write a disk.
 func (m machine) writes(d disk) bool {
 	has, ok := m.Spec().Disk(d.key)
 	return ok && !has.ReadOnly && !has.CDROM && pveconf.SameVolume(has.Volume, d.volume)
@@ -110,7 +110,7 @@ func (s *Service) captureLive(
 }
 
 // quiesce runs f while the guest's file systems are frozen and while it is paused, as far as requested. Both are
-// recorded first, so that a restarted agent can undo them.
+// recorded first, so that a restarted agent (the per-node daemon) can undo them.
 func (m machine) quiesce(ctx context.Context, freeze, pause bool, logf Logf, f func() error) (err error) {
 	status, err := m.statusWithTimeout(ctx)
 	if err != nil {
@@ -220,7 +220,7 @@ func readTPM(ctx context.Context, path string) ([]byte, error) {
 	return state, nil
 }
 
-// explain is capture.Live.Explain for a guest that may have stopped.
+// explain is like capture.Live.Explain, but also considers that the guest may have stopped.
 func (in *liveCapture) explain(ctx context.Context, m machine, err error) error {
 	if err = in.Explain(ctx, err); err != nil && ctx.Err() == nil && m.exited() {
 		return fmt.Errorf("guest %s stopped while its disks were being read; retry: %w", m.Spec().VMID, err)

@@ -50,9 +50,9 @@ func (slowStorage) Snapshots(context.Context, string) ([]string, error) { return
 func (s slowStorage) Rollback(ctx context.Context, _, _ string) error   { return s.work(ctx) }
 func (s slowStorage) Delete(ctx context.Context, _ string) error        { return s.work(ctx) }
 
-// slowBench has the stopped guest 100 on a slowStorage, and uses no files.
-func slowBench(t *testing.T, hangs bool, conf string) *bench {
-	b := &bench{t: t, files: map[model.VMID]string{100: conf}}
+// slowFixture has the stopped guest 100 on a slowStorage, and uses no files.
+func slowFixture(t *testing.T, hangs bool, conf string) *fixture {
+	b := &fixture{t: t, files: map[model.VMID]string{100: conf}}
 	b.Service = &disks.Service{
 		Files: b, Guests: b, UserOf: b.userOf, Arbiters: new(arbiter.Guests),
 		Storage: func(string) (storage.Driver, error) { return slowStorage{hangs: hangs}, nil },
@@ -64,13 +64,13 @@ const withSnapshot = "virtio0: big:vm-100-disk-0\n\n[one]\nvirtio0: big:vm-100-d
 
 func TestRollbackWithProgressNeverTimesOutAndIgnoresCancellation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := slowBench(t, false, withSnapshot)
+		b := slowFixture(t, false, withSnapshot)
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Minute)
 		defer cancel()
 		var lines atomic.Value
 		logf := func(format string, args ...any) { lines.Store(fmt.Sprintf(format, args...)) }
 		b.must(b.Rollback(ctx, 100, "one", false, logf))
-		b.unlocked(100)
+		b.wantUnlocked(100)
 		if last := lines.Load().(string); !strings.Contains(last, "a rollback cannot be cancelled") {
 			t.Errorf("the log ends with %q", last)
 		}
@@ -79,7 +79,7 @@ func TestRollbackWithProgressNeverTimesOutAndIgnoresCancellation(t *testing.T) {
 
 func TestAStalledRollbackKeepsItsLockAndNamesTheRemedy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := slowBench(t, true, withSnapshot)
+		b := slowFixture(t, true, withSnapshot)
 		err := b.Rollback(t.Context(), 100, "one", false, t.Logf)
 		if err == nil || !strings.Contains(err.Error(), "no progress") ||
 			!strings.Contains(err.Error(), "retry the rollback") {
@@ -93,7 +93,7 @@ func TestAStalledRollbackKeepsItsLockAndNamesTheRemedy(t *testing.T) {
 
 func TestDeletionDoesNotTimeOutWhileItMakesProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := slowBench(t, false, "lock: clone\nsnapstate: prepare\nvirtio0: big:vm-100-disk-0\n")
+		b := slowFixture(t, false, "lock: clone\nsnapstate: prepare\nvirtio0: big:vm-100-disk-0\n")
 		b.must(b.Reconcile(t.Context(), 100, t.Logf))
 		if len(b.files) > 0 {
 			t.Errorf("left: %v", b.files)
@@ -103,7 +103,7 @@ func TestDeletionDoesNotTimeOutWhileItMakesProgress(t *testing.T) {
 
 func TestMoveAndCloneOutlastABlockedQEMU(t *testing.T) {
 	testutil.Slow(t, "blocks QEMU for longer than its usual timeouts")
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	b.start(100)
 	continued := make(chan error, 2)
@@ -113,19 +113,19 @@ func TestMoveAndCloneOutlastABlockedQEMU(t *testing.T) {
 		time.AfterFunc(30*time.Second, func() { continued <- syscall.Kill(pid, syscall.SIGCONT) })
 	}
 	b.must(b.Move(whileCopying(t, block), 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"}, t.Logf))
-	b.runs(100)
+	b.wantQEMURunning(100)
 	b.must(b.Clone(whileCopying(t, block), 100, disks.CloneRequest{NewID: 101}, t.Logf))
 	b.must(errors.Join(<-continued, <-continued))
 	b.must(b.Reconcile(t.Context(), 100, t.Logf))
-	b.viewless(100)
+	b.wantNoCapture(100)
 	b.stop(100)
-	b.holds(100, 1)
-	b.holds(101, 1)
+	b.wantContent(100, 1)
+	b.wantContent(101, 1)
 }
 
 func TestAMoveAndACloneOutlastATargetThatStalls(t *testing.T) {
 	testutil.Slow(t, "freezes a file system for 30 seconds, twice")
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	file, format := b.path(b.conf(100).OwnDisks()[0].Value)
 	b.io(file, format, "write -P 1 0 1M")
@@ -145,7 +145,7 @@ func TestAMoveAndACloneOutlastATargetThatStalls(t *testing.T) {
 	}
 	b.must(errors.Join(b.Clone(stalling(), 100, disks.CloneRequest{NewID: 101, Storage: "fast"}, t.Logf), <-thawed))
 	b.must(errors.Join(b.Move(stalling(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"}, t.Logf), <-thawed))
-	b.runs(100)
+	b.wantQEMURunning(100)
 	b.stop(100)
 	for _, id := range []model.VMID{100, 101} {
 		file, format = b.path(b.conf(id).OwnDisks()[0].Value)
@@ -153,9 +153,9 @@ func TestAMoveAndACloneOutlastATargetThatStalls(t *testing.T) {
 	}
 }
 
-// flakyQuorum fails as many reads as lost says.
+// flakyQuorum fails the next reads with a loss of quorum. lost is their number.
 type flakyQuorum struct {
-	*bench
+	*fixture
 	lost atomic.Int32
 }
 
@@ -163,26 +163,26 @@ func (f *flakyQuorum) Read(ctx context.Context, id model.VMID) (*pveconf.Guest, 
 	if f.lost.Add(-1) >= 0 {
 		return nil, model.ErrNoQuorum
 	}
-	return f.bench.Read(ctx, id)
+	return f.fixture.Read(ctx, id)
 }
 
 func TestAMoveOutlastsALossOfQuorum(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.Raw)
 	b.start(100)
-	files := &flakyQuorum{bench: b}
+	files := &flakyQuorum{fixture: b}
 	b.Files = files
 	ctx := whileCopying(t, func() { files.lost.Store(1) })
 	b.must(b.Move(ctx, 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"}, t.Logf))
 }
 
 func TestSavedMemoryIsFlushedBeforeHibernationIsRecorded(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	var cached unix.Cachestat_t
 	unknown := errors.New("the guest was not hibernated")
-	b.fail = func(what string) error {
+	b.beforeWrite = func(what string) error {
 		if what == "suspend" {
 			path, _ := b.path(b.conf(100).SavedMemory().Volume)
 			f := testutil.Value(os.Open(path))(t)
@@ -207,12 +207,12 @@ func TestSavedMemoryIsFlushedBeforeHibernationIsRecorded(t *testing.T) {
 }
 
 func TestAKilledCloneLeavesNoVolumeAndKeepsThoseOfAnEarlierGuest(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(101, storage.Raw)
 	earlier := b.conf(101).OwnDisks()[0].Value
 	delete(b.files, 101)
 	b.guest(100, storage.QCOW2)
-	b.dies = "before record a cloned disk"
+	b.crashAt = "before record a cloned disk"
 	func() {
 		defer func() {
 			if recover() == nil {

@@ -121,6 +121,7 @@ func (s *Service) commitMove(ctx context.Context, id model.VMID, p Process, d di
 	if err := s.awaitQuorum(ctx, id); err != nil { // do not pause the guest while there is no quorum
 		return err
 	}
+	// The guard (the node's self-fencing daemon) must know the new storage before the guest depends on it.
 	if err := s.Guests.Guard(ctx, id); err != nil {
 		return err
 	}

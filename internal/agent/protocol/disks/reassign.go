@@ -44,7 +44,7 @@ func (r Reassignment) Value(volume string) string {
 
 func isUnused(key string) bool { return strings.HasPrefix(key, "unused") }
 
-// findVolume is findDisk for a key that may also be unused[n].
+// findVolume is like findDisk, but also accepts the key unused[n].
 func findVolume(conf *pveconf.Guest, key string) (disk, error) {
 	for _, p := range conf.Unused() {
 		if p.Key == key {
@@ -233,7 +233,7 @@ func (s *Service) Reassign(ctx context.Context, r Reassignment, logf Logf) (stri
 	return volume, s.dropUnused(ctx, r.source, r.Volume)
 }
 
-// reassignCopy is Reassign by a copy, which leaves replication snapshots behind.
+// reassignCopy is like Reassign, but copies the volume, so that the target does not get its replication snapshots.
 func (s *Service) reassignCopy(ctx context.Context, r Reassignment, logf Logf) (string, error) {
 	v, err := s.copyVolume(ctx, r.Volume, "", "", storage.Allocation{VMID: r.Target})
 	if err != nil {

@@ -8,9 +8,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Reconcile completes or undoes an operation of this package that was interrupted by the exit of its agent or the
-// failure of its node. The caller holds the guest's lock, so the operation is no longer running. Reconcile is
-// idempotent, and leaves other values of `lock` alone.
+// Reconcile completes or undoes an operation of this package that was interrupted by the exit of the agent (the
+// per-node daemon) or the failure of its node. The caller holds the guest's lock, so the operation is no longer
+// running. Reconcile is idempotent, and leaves other values of `lock` alone.
 func (s *Service) Reconcile(ctx context.Context, id model.VMID, logf Logf) error {
 	h, holderErr := s.holderOf(id)
 	p := vmOf(h)

@@ -46,7 +46,7 @@ func TestFileSystemsAreThawedAfterAnAgentCrash(t *testing.T) {
 	t.Cleanup(lab.Close)
 	guest := fakeGuest{spec: qemu.Spec{VMID: 100, RunDir: t.TempDir(), GuestAgent: true}}
 	socket := filepath.Join(guest.spec.RunDir, "qmp")
-	b := &bench{t: t, files: map[model.VMID]string{100: file}}
+	b := &fixture{t: t, files: map[model.VMID]string{100: file}}
 	machine := lab.Start("n1")
 	b.must(machine.Listen(t.Context(), socket))
 	var err error
@@ -62,11 +62,11 @@ func TestFileSystemsAreThawedAfterAnAgentCrash(t *testing.T) {
 	if !slices.Contains(inside.Commands(), "guest-fsfreeze-thaw") {
 		t.Errorf("the guest agent received %v", inside.Commands())
 	}
-	b.unlocked(100)
+	b.wantUnlocked(100)
 }
 
 func TestInterruptedCloneLeavesNothingInTheRunningSource(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.QCOW2)
 	b.start(100)
 	copied, killed, ended := make(chan struct{}), make(chan struct{}), make(chan struct{})
@@ -86,8 +86,8 @@ func TestInterruptedCloneLeavesNothingInTheRunningSource(t *testing.T) {
 	b.adopt(100)
 	b.must(b.Reconcile(t.Context(), 100, t.Logf))
 	b.must(b.Reconcile(t.Context(), 101, t.Logf))
-	b.onlyVolumes(101, 0)
-	b.viewless(100)
+	b.wantVolumeCount(101, 0)
+	b.wantNoCapture(100)
 	b.stop(100)
 	close(killed)
 	<-ended

@@ -17,8 +17,9 @@ import (
 // time.
 //
 // A running VM is paused unless there is only one volume to snapshot. The pause is under `lock: snapshot`, so that the
-// agent resumes the guest after a restart. A VM's file systems are not flushed, so its snapshot is crash-consistent.
-// Those of a container are flushed and frozen. The caller holds the guest's lock, or shares it with a backup.
+// agent (the per-node daemon) resumes the guest after a restart. A VM's file systems are not flushed, so its snapshot
+// is crash-consistent. Those of a container are flushed and frozen. The caller holds the guest's lock, or shares it
+// with a backup.
 func (s *Service) SnapshotForSync(
 	ctx context.Context, id model.VMID, volumes []string, name string, alsoRun func(context.Context) error,
 ) error {
@@ -77,8 +78,8 @@ func (s *Service) SnapshotForSync(
 	return s.unlock(ctx, id, "finish the snapshot", func(*pveconf.Guest) error { return nil })
 }
 
-// snapshotDuringBackup pauses a guest for take without the lock of a snapshot. A VM's pause is recorded like the
-// backup's own, and a container thaws by itself when the agent exits.
+// snapshotDuringBackup pauses a guest while take runs, without setting `lock: snapshot`. A VM's pause is recorded like
+// the backup's own, and a container thaws by itself when the agent exits.
 func snapshotDuringBackup(ctx context.Context, h volumeHolder, take func() error) error {
 	if m, ok := h.(machine); ok {
 		return m.quiesce(ctx, false, true, func(string, ...any) {}, take)

@@ -10,7 +10,7 @@ import (
 )
 
 func TestSyncSnapshotPausesAndResumesTheGuest(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	if err := b.SnapshotForSync(t.Context(), 100, nil, "rep_100-0_1",
 		func(context.Context) error { return nil }); !errors.Is(err, model.ErrBusy) {
@@ -35,6 +35,6 @@ func TestSyncSnapshotPausesAndResumesTheGuest(t *testing.T) {
 		if now := status(); now != "running" {
 			t.Errorf("after the snapshot the guest is %s", now)
 		}
-		b.unlocked(100)
+		b.wantUnlocked(100)
 	}
 }

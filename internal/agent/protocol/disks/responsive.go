@@ -17,7 +17,7 @@ func (s *Service) CheckResponsive(ctx context.Context, id model.VMID) error {
 	return s.checkResponsive(ctx, id, 2)
 }
 
-// checkResponsive is CheckResponsive for a guest that uses at least the given number of storages.
+// checkResponsive is like CheckResponsive, but skips a guest that uses fewer than minStorages storages.
 func (s *Service) checkResponsive(ctx context.Context, id model.VMID, minStorages int) error {
 	h, err := s.holderOf(id)
 	if err != nil || h == nil {

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func (b *bench) wantRunning(id model.VMID) {
+func (b *fixture) wantRunning(id model.VMID) {
 	b.t.Helper()
 	if b.process(id) == nil {
 		b.t.Fatal("the guest is stopped")
@@ -25,11 +25,11 @@ func (b *bench) wantRunning(id model.VMID) {
 	if b.must(b.process(id).Execute(b.t.Context(), "query-status", nil, &s)); s.Status != "running" {
 		b.t.Errorf("the guest is %s", s.Status)
 	}
-	b.unlocked(id)
+	b.wantUnlocked(id)
 }
 
 func TestAGuestIsNotPausedWhileOneOfItsStoragesHangs(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	v := testutil.Value(b.storages["fast"].Allocate(t.Context(),
 		storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20}))(t)
@@ -39,7 +39,7 @@ func TestAGuestIsNotPausedWhileOneOfItsStoragesHangs(t *testing.T) {
 	b.Unresponsive = func(_ context.Context, names []string) []string {
 		return slices.DeleteFunc(names, func(name string) bool { return name != hanging })
 	}
-	b.fail = func(what string) error { t.Errorf("%q was attempted", what); return nil }
+	b.beforeWrite = func(what string) error { t.Errorf("%q was attempted", what); return nil }
 	for what, err := range map[string]error{
 		"snapshot":  b.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "one"}, t.Logf),
 		"hibernate": b.Suspend(t.Context(), 100, "", t.Logf),
@@ -49,13 +49,13 @@ func TestAGuestIsNotPausedWhileOneOfItsStoragesHangs(t *testing.T) {
 		}
 	}
 	b.wantRunning(100)
-	hanging, b.fail = "", nil
+	hanging, b.beforeWrite = "", nil
 	b.snapshot(100, "one", false)
 	b.wantRunning(100)
 }
 
 func TestAHangingStorageOfAReadOnlyDriveDoesNotStopASnapshot(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	v := testutil.Value(b.storages["fast"].Allocate(t.Context(),
 		storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20}))(t)
@@ -69,7 +69,7 @@ func TestAHangingStorageOfAReadOnlyDriveDoesNotStopASnapshot(t *testing.T) {
 
 func TestSyncTimesOutOnHungQEMUAndLockIsClearedLater(t *testing.T) {
 	testutil.Slow(t, "waits for QEMU's timeouts")
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	pid := b.process(100).Facts().PID
@@ -87,15 +87,15 @@ func TestSyncTimesOutOnHungQEMUAndLockIsClearedLater(t *testing.T) {
 	b.wantRunning(100)
 }
 
-// sending is like ZFS with a replication snapshot that is being sent.
-type sending struct {
+// sendingStorage is like ZFS with a replication snapshot that is being sent.
+type sendingStorage struct {
 	*dir.Driver
 	busy, deleted bool
 }
 
-func (*sending) RollsBackToNewestOnly() {}
+func (*sendingStorage) RollsBackToNewestOnly() {}
 
-func (s *sending) Snapshots(ctx context.Context, volume string) ([]string, error) {
+func (s *sendingStorage) Snapshots(ctx context.Context, volume string) ([]string, error) {
 	names, err := s.Driver.Snapshots(ctx, volume)
 	if !s.deleted {
 		names = append(names, "rep_100-0_1000")
@@ -103,7 +103,7 @@ func (s *sending) Snapshots(ctx context.Context, volume string) ([]string, error
 	return names, err
 }
 
-func (s *sending) DeleteSnapshot(context.Context, string, string) error {
+func (s *sendingStorage) DeleteSnapshot(context.Context, string, string) error {
 	if s.busy {
 		return model.Errorf(storage.ErrInUse, "dataset is busy")
 	}
@@ -112,12 +112,12 @@ func (s *sending) DeleteSnapshot(context.Context, string, string) error {
 }
 
 func TestARollbackInterruptsASyncOrLeavesTheGuestRunning(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.snapshot(100, "one", false)
 	b.start(100)
 	b.write(100, 9)
-	pool := &sending{Driver: b.storages["nas"].(*dir.Driver), busy: true}
+	pool := &sendingStorage{Driver: b.storages["nas"].(*dir.Driver), busy: true}
 	b.storages["nas"] = pool
 	if err := b.Rollback(t.Context(), 100, "one", false, t.Logf); !errors.Is(err, storage.ErrInUse) {
 		t.Errorf("while another program sends: %v", err)
@@ -131,15 +131,15 @@ func TestARollbackInterruptsASyncOrLeavesTheGuestRunning(t *testing.T) {
 	})
 	b.must(err)
 	b.must(b.Rollback(t.Context(), 100, "one", false, t.Logf))
-	b.holds(100, 1)
-	b.unlocked(100)
+	b.wantContent(100, 1)
+	b.wantUnlocked(100)
 	if _, err := b.Arbiters.Of(100).BeginSync(func(error) {}); err != nil {
 		t.Error("replication is still held")
 	}
 }
 
 func TestVolumeInUsePreventsAPartialTemplate(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	b.running[101] = b.running[100] // a QEMU that is not the guest's

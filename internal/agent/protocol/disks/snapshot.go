@@ -214,8 +214,8 @@ func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Log
 	return nil
 }
 
-// takeEach is takeAll with a cancellation between the disks. The snapshot of a disk for which mustFinish returns true
-// is not interrupted: a killed qemu-img would leak the clusters that it has counted.
+// takeEach is like takeAll, but can be cancelled between the disks. The snapshot of a disk for which mustFinish returns
+// true is not interrupted: a killed qemu-img would leak the clusters that it has counted.
 func (s *Service) takeEach(ctx context.Context, all []disk, name string, logf Logf, mustFinish func(disk) bool) error {
 	for _, d := range all {
 		take := func(ctx context.Context) error { return s.takeAll(ctx, []disk{d}, name, logf) }

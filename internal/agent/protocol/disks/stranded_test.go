@@ -11,7 +11,7 @@ import (
 )
 
 func TestARunningGuestsDisksAreMovedFromBelowAnUnmountedShare(t *testing.T) {
-	b := newBench(t)
+	b := newFixture(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.start(100)
 	b.write(100, 10)
@@ -22,10 +22,10 @@ func TestARunningGuestsDisksAreMovedFromBelowAnUnmountedShare(t *testing.T) {
 		_, err := nas.Capacity(t.Context())
 		testutil.WantErrorWith(t, err, storage.ErrUnavailable, "`sauh vm disk move ID DISK --storage NAME --delete`")
 		b.move(100, disks.MoveRequest{Disk: disk, Storage: "fast", Delete: true})
-		b.runs(100)
+		b.wantQEMURunning(100)
 	}
 	_, err := nas.Capacity(t.Context())
 	testutil.WantErrorWith(t, err, storage.ErrUnreachable, "is not mounted; mount it")
 	b.stop(100)
-	b.holds(100, 10)
+	b.wantContent(100, 10)
 }

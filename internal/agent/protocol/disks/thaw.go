@@ -11,8 +11,9 @@ import (
 // Thawer is a [Process] whose thaw can be retried in the background, without the guest's lock. A guest agent answers
 // only when an abandoned freeze is complete, which can take an hour, and the file systems are frozen from then on.
 type Thawer interface {
-	// ThawLater arranges for the thaw to be retried until the guest agent responds, even after an agent restart or on
-	// another node. It reports whether the request is in the store; if not, only this agent knows of it.
+	// ThawLater arranges for the thaw to be retried until the guest agent responds, even after a restart of the node's
+	// agent (the Sauh daemon) or on another node. It reports whether the request is in the store (etcd); if not, only
+	// this process knows of it.
 	ThawLater(ctx context.Context) (recorded bool)
 	// SuspendThaws keeps those retries from undoing a new freeze, until resume is called.
 	SuspendThaws() (resume func())

@@ -16,8 +16,8 @@ import (
 func BenchmarkChangeOfOwner(b *testing.B) {
 	var owned, plain []float64
 	for range figure.Runs(3) {
-		owned = append(owned, pauseOwned(b))
-		plain = append(plain, pausePlain(b))
+		owned = append(owned, downtimeWithCommit(b))
+		plain = append(plain, downtimeOfBareQEMU(b))
 	}
 	got, baseline := figure.Median("migration/pause", owned, "ms").Lowest(), slices.Min(plain)
 	b.ReportMetric(0, "ns/op") // mostly the start of QEMU
@@ -49,8 +49,8 @@ func between(t testing.TB, stop, resume <-chan time.Time) float64 {
 	return milliseconds(to.Sub(from))
 }
 
-func pauseOwned(t testing.TB) float64 {
-	r := newRealLab(t)
+func downtimeWithCommit(t testing.TB) float64 {
+	r := newRealFixture(t)
 	defer r.destroy()
 	a, d := r.pair(t)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -77,8 +77,8 @@ func (p onPrepared) Prepare(ctx context.Context, r PrepareRequest) (PrepareRespo
 	return reply, err
 }
 
-func pausePlain(t testing.TB) float64 {
-	r := newRealLab(t)
+func downtimeOfBareQEMU(t testing.TB) float64 {
+	r := newRealFixture(t)
 	defer r.destroy()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -7,7 +7,8 @@ import (
 )
 
 // Claims tracks the guests of this node that are being migrated or recovered, so that at most one of Source, Target and
-// Recover handles a guest, and other operations can avoid it. Each agent has one. The zero value is ready to use.
+// Recover handles a guest, and other operations can avoid it. Each agent (the per-node daemon) has one. The zero value
+// is ready to use.
 type Claims struct {
 	mu    sync.Mutex
 	taken map[model.VMID]bool

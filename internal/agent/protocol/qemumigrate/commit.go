@@ -15,7 +15,8 @@ import (
 // errExited means that the target's QEMU has exited, so only the source has the guest's memory.
 var errExited = errors.New("QEMU has exited")
 
-// errFenced means that this node's epoch is no longer the one in the migration record.
+// errFenced means that this node's epoch, a counter that rises each time it is fenced, is no longer the one in the
+// migration record.
 var errFenced = errors.New("this node was fenced during the migration")
 
 // committer sends the commit: the transaction that makes this node the guest's owner and deletes the migration record
@@ -24,7 +25,7 @@ type committer struct {
 	TargetDeps
 	id         model.VMID
 	local      LocalState
-	guarded    bool // the process is under the guard
+	guarded    bool // the process is registered with the guard
 	qemuExited <-chan struct{}
 
 	intent                      model.Intent
@@ -54,7 +55,8 @@ func (c *committer) load(ctx context.Context) error {
 	return nil
 }
 
-// guard puts the process under the guard if the guest has a protection record, which the commit assigns to this node.
+// guard registers the process with the guard (the node's self-fencing daemon) if the guest has a protection record.
+// That is the store's record of which node may run an HA-managed guest, and the commit assigns it to this node.
 func (c *committer) guard(ctx context.Context) error {
 	if c.protectedKV.ModRevision == 0 || c.guarded {
 		return nil

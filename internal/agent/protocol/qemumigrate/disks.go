@@ -46,7 +46,8 @@ type Disk struct {
 	// TPMState marks the state of a TPM, which is part of the memory stream. The target's TPM writes it to the empty
 	// volume before the commit.
 	TPMState bool `json:"state,omitempty"`
-	// Unused marks a volume that no process has open. The source's agent sends it before QEMU copies anything.
+	// Unused marks a volume that no process has open. The source's agent (the per-node daemon) sends it before QEMU
+	// copies anything.
 	Unused bool `json:"idle,omitempty"`
 }
 

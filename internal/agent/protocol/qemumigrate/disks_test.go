@@ -13,9 +13,9 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// ownDisks sets up a world in which the guest has a local disk.
-func ownDisks(f func(w *world)) func(w *world) {
-	return func(w *world) {
+// withLocalDisk sets up a simulated cluster in which the guest has a local disk.
+func withLocalDisk(f func(w *simCluster)) func(w *simCluster) {
+	return func(w *simCluster) {
 		w.conf = "name: probe\nvirtio0: local:100/vm-100-disk-0.raw,size=1G\n"
 		w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
 		w.disks = []Disk{
@@ -25,22 +25,22 @@ func ownDisks(f func(w *world)) func(w *world) {
 			},
 		}
 		w.config.Disks = true
-		w.lab.SetLocal()
+		w.qemus.SetLocal()
 		f(w)
 	}
 }
 
-// replicatedDisks is like ownDisks, but the target has a replica that was just synced.
-func replicatedDisks(f func(w *world)) func(w *world) {
-	return ownDisks(func(w *world) {
+// replicatedDisks is like withLocalDisk, but the target has a replica that was just synced.
+func replicatedDisks(f func(w *simCluster)) func(w *simCluster) {
+	return withLocalDisk(func(w *simCluster) {
 		w.disks[0].Since = "rep_100-0_1"
 		f(w)
 	})
 }
 
-// unusedDisks sets up a world in which the guest has an unused local volume.
-func unusedDisks(f func(w *world)) func(w *world) {
-	return func(w *world) {
+// unusedDisks sets up a simulated cluster in which the guest has an unused local volume.
+func unusedDisks(f func(w *simCluster)) func(w *simCluster) {
+	return func(w *simCluster) {
 		w.conf = "name: probe\nunused0: local:100/vm-100-disk-0.raw\n"
 		w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
 		w.disks = []Disk{{Volume: "local:100/vm-100-disk-0.raw", Storage: "fast", Format: "raw", Unused: true}}
@@ -49,7 +49,7 @@ func unusedDisks(f func(w *world)) func(w *world) {
 }
 
 func TestOnlyChangesSinceTheLastSyncAreCopied(t *testing.T) {
-	in(t, replicatedDisks(func(w *world) {
+	inSimCluster(t, replicatedDisks(func(w *simCluster) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
@@ -74,7 +74,7 @@ func TestOnlyChangesSinceTheLastSyncAreCopied(t *testing.T) {
 }
 
 func TestTheTargetTracksWritesFromBeforeTheGuestRuns(t *testing.T) {
-	in(t, replicatedDisks(func(w *world) {
+	inSimCluster(t, replicatedDisks(func(w *simCluster) {
 		w.disks[0].Track = "rep_100-0_2.A"
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
@@ -92,7 +92,7 @@ func TestAMigrationOutlastsSlowAllocationAndAStalledQEMU(t *testing.T) {
 	for point, delay := range map[string]time.Duration{
 		"n2 allocate #1": 5 * time.Minute, "n1 command block-job-change #1": 30 * time.Second,
 	} {
-		in(t, ownDisks(func(w *world) {
+		inSimCluster(t, withLocalDisk(func(w *simCluster) {
 			began := time.Now()
 			w.injectAt(point, func() { time.Sleep(delay) })
 			w.migrate(w.ctx)
@@ -105,7 +105,7 @@ func TestAMigrationOutlastsSlowAllocationAndAStalledQEMU(t *testing.T) {
 }
 
 func TestGuestMigratesWithLocalDisks(t *testing.T) {
-	in(t, ownDisks(func(w *world) {
+	inSimCluster(t, withLocalDisk(func(w *simCluster) {
 		w.config.DiskBandwidth = 7 << 20
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
@@ -115,7 +115,7 @@ func TestGuestMigratesWithLocalDisks(t *testing.T) {
 		if err := w.verify(false); err != nil {
 			t.Error(err)
 		}
-		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
+		if got := w.qemus.Running(); !slices.Equal(got, []string{nodeB}) {
 			t.Errorf("the guest runs on %q", got)
 		}
 		w.mu.Lock()
@@ -140,7 +140,7 @@ func TestGuestMigratesWithLocalDisks(t *testing.T) {
 func TestReadOnlyDiskIsSentWithTheRequest(t *testing.T) {
 	for name, postcopy := range map[string]bool{"pre-copy": false, "post-copy": true} {
 		t.Run(name, func(t *testing.T) {
-			in(t, func(w *world) {
+			inSimCluster(t, func(w *simCluster) {
 				const volume = "local:100/vm-100-disk-0.raw"
 				w.conf = "name: probe\nide2: " + volume + ",media=cdrom\n"
 				w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
@@ -168,7 +168,7 @@ func TestReadOnlyDiskIsSentWithTheRequest(t *testing.T) {
 }
 
 func TestUnusedVolumesAreSentFirst(t *testing.T) {
-	in(t, unusedDisks(func(w *world) {
+	inSimCluster(t, unusedDisks(func(w *simCluster) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
@@ -195,24 +195,24 @@ func TestNoFaultLosesAGuestWithUnusedVolumes(t *testing.T) {
 // The guest must never run twice, nor on a disk that lacks an acknowledged write or has another writer. A permanent
 // power loss is not among the faults, because it destroys the local disks.
 func TestNoFaultLosesAWriteToLocalDisks(t *testing.T) {
-	injectAll(t, ownDisks, faultPointsOf(t, timings()["target first"], ownDisks))
+	injectAll(t, withLocalDisk, faultPointsOf(t, timings()["target first"], withLocalDisk))
 }
 
 func TestNoFaultLosesAWriteToReplicatedDisks(t *testing.T) {
 	timing := timings()["target first"]
-	usual := faultPointsOf(t, timing, ownDisks) // the test above covers these points
+	usual := faultPointsOf(t, timing, withLocalDisk) // the test above covers these points
 	injectAll(t, replicatedDisks, slices.DeleteFunc(faultPointsOf(t, timing, replicatedDisks), func(p string) bool {
 		return slices.Contains(usual, p)
 	}))
 }
 
-func injectAll(t *testing.T, kind func(f func(w *world)) func(w *world), points []string) {
+func injectAll(t *testing.T, kind func(f func(w *simCluster)) func(w *simCluster), points []string) {
 	timing := timings()["target first"]
 	t.Logf("%d points: %q", len(points), points)
 	if len(points) < 5 {
 		t.Fatal("too few points")
 	}
-	full := fault{"the target's storage fills up", func(w *world, _ context.CancelFunc) { w.lab.BreakMirrors() }, false}
+	full := fault{"the target's storage fills up", func(w *simCluster, _ context.CancelFunc) { w.qemus.BreakMirrors() }, false}
 	all := slices.DeleteFunc(append(faults(), full), func(f fault) bool {
 		return strings.Contains(f.name, "loses power")
 	})
@@ -221,7 +221,7 @@ func injectAll(t *testing.T, kind func(f func(w *world)) func(w *world), points 
 
 // Ceph keeps the image lock of a killed process.
 func TestSourceQEMUQuitsCleanlyAfterTheCommit(t *testing.T) {
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
@@ -237,7 +237,7 @@ func TestSourceQEMUQuitsCleanlyAfterTheCommit(t *testing.T) {
 
 // The guest is so busy that the copy catches up only when its writes wait for the target.
 func TestWritesWaitForTheTargetOnlyAfterTheFirstPass(t *testing.T) {
-	in(t, ownDisks(func(w *world) {
+	inSimCluster(t, withLocalDisk(func(w *simCluster) {
 		const pass, step = 2 * time.Minute, 30 * time.Second // a slow target reports progress rarely
 		began, source := time.Now(), w.nodes[nodeA].process()
 		busy := func(json.RawMessage) (any, error) {
@@ -263,7 +263,7 @@ func TestWritesWaitForTheTargetOnlyAfterTheFirstPass(t *testing.T) {
 }
 
 func TestMirrorsReportTheirProgressLikeOtherCopies(t *testing.T) {
-	in(t, ownDisks(func(w *world) {
+	inSimCluster(t, withLocalDisk(func(w *simCluster) {
 		phase, reported := "", map[string]bool{}
 		ctx := storage.WithPhases(w.ctx, func(p string) { phase = p })
 		w.migrate(storage.WithProgress(ctx, func(done, total int64) {

@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// observer turns the store's state into events for one side: the migration's outcome, the fencing of the other node,
-// and the loss of quorum. It watches the migration record (model.Intent), and also polls once a second.
+// observer turns the state in the store (etcd) into events for one side: the migration's outcome, the fencing of the
+// other node, and the loss of quorum. It watches the migration record (model.Intent), and also polls once a second.
 type observer struct {
 	deps  Deps
 	id    model.VMID
@@ -103,7 +103,8 @@ func (o *observer) run(ctx context.Context) {
 	}
 }
 
-// checkPeer reports a failure if the other node is fenced or has another epoch than in the migration record.
+// checkPeer reports a failure if the other node is fenced or has has been fenced since the migration began, which shows
+// as another epoch than in the migration record.
 func (o *observer) checkPeer(ctx context.Context) {
 	epoch, kv, err := o.deps.epoch(ctx, o.local.Other, store.Local)
 	if kv.ModRevision == 0 {

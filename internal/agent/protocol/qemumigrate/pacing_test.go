@@ -17,7 +17,7 @@ func TestRealQEMUKeepsToALowBandwidthLimit(t *testing.T) {
 	for name, stream := range map[string]migrate.Stream{"one connection": {}, "channels": migrate.Defaults().Stream} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			r := newRealLab(t)
+			r := newRealFixture(t)
 			r.fill()
 			a, d := r.pair(t)
 			d.Config.Stream, d.Config.Bandwidth, d.PID = stream, limit, a.cmd.Process.Pid
@@ -45,7 +45,7 @@ func TestRealQEMUKeepsToALowBandwidthLimit(t *testing.T) {
 }
 
 func TestRealQEMUMigratesWithPacedConnections(t *testing.T) {
-	r := newRealLab(t)
+	r := newRealFixture(t)
 	r.fill()
 	a, d := r.pair(t)
 	const limit = 16 << 20
@@ -62,7 +62,7 @@ func TestRealQEMUMigratesWithPacedConnections(t *testing.T) {
 }
 
 func TestRealQEMUMigratesAGuestThatHasNotBegunToRun(t *testing.T) {
-	r := newRealLab(t)
+	r := newRealFixture(t)
 	a, d := r.pair(t)
 	for _, command := range []string{"stop", "system_reset"} { // the state after a start with freeze=1
 		testutil.Must(t, a.conn.Execute(t.Context(), command, nil, nil))

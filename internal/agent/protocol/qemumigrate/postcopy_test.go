@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// nonConverging is the pace of a guest that dirties memory as fast as it is copied.
+// nonConverging is the timing of a guest that dirties memory as fast as it is copied.
 func nonConverging() qmptest.Timing {
 	return qmptest.Timing{
 		Round: 700 * time.Millisecond, Rounds: 3, Downtime: time.Minute,
@@ -20,18 +20,18 @@ func nonConverging() qmptest.Timing {
 	}
 }
 
-func postcopy(f func(w *world)) func(w *world) {
-	return func(w *world) {
+func postcopy(f func(w *simCluster)) func(w *simCluster) {
+	return func(w *simCluster) {
 		w.config.Converge, w.config.Stream.Postcopy = migrate.Postcopy, true
 		f(w)
 	}
 }
 
 func TestNonConvergingGuestSwitchesToPostcopy(t *testing.T) {
-	in(t, postcopy(func(w *world) {
-		w.lab.SetTiming(nonConverging())
+	inSimCluster(t, postcopy(func(w *simCluster) {
+		w.qemus.SetTiming(nonConverging())
 		w.injectAt("n1 page #1", func() {
-			if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
+			if got := w.qemus.Running(); !slices.Equal(got, []string{nodeB}) {
 				t.Errorf("the guest runs on %q while its memory is fetched", got)
 			}
 		})
@@ -57,7 +57,7 @@ func TestNonConvergingGuestSwitchesToPostcopy(t *testing.T) {
 
 // With a return path, the source's QEMU can resume by itself after the target has everything.
 func TestTargetWaitsForConfirmationWithAReturnPath(t *testing.T) {
-	in(t, postcopy(func(w *world) {
+	inSimCluster(t, postcopy(func(w *simCluster) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
@@ -74,8 +74,8 @@ func TestTargetWaitsForConfirmationWithAReturnPath(t *testing.T) {
 
 // A paused guest writes nothing, so the copy can complete before QEMU switches.
 func TestGuestResumesOnTargetIfCopyCompletesBeforeTheSwitch(t *testing.T) {
-	in(t, postcopy(func(w *world) {
-		w.lab.SetTiming(nonConverging())
+	inSimCluster(t, postcopy(func(w *simCluster) {
+		w.qemus.SetTiming(nonConverging())
 		w.injectAt("n1 command migrate-start-postcopy #1", func() { time.Sleep(2 * nonConverging().Round) })
 		began := time.Now()
 		w.migrate(w.ctx)
@@ -86,7 +86,7 @@ func TestGuestResumesOnTargetIfCopyCompletesBeforeTheSwitch(t *testing.T) {
 			t.Errorf("the guest was paused until a timeout: %v", spent)
 		}
 		time.Sleep(time.Second) // the source finishes as soon as it sees the commit
-		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
+		if got := w.qemus.Running(); !slices.Equal(got, []string{nodeB}) {
 			t.Errorf("the guest runs on %q", got)
 		}
 		w.mu.Lock()
@@ -98,9 +98,9 @@ func TestGuestResumesOnTargetIfCopyCompletesBeforeTheSwitch(t *testing.T) {
 }
 
 func TestGuestRestartsIfPostcopyLosesItsMemory(t *testing.T) {
-	in(t, postcopy(func(w *world) {
-		w.lab.SetTiming(nonConverging())
-		w.injectAt("n1 page #1", w.lab.BreakTunnels)
+	inSimCluster(t, postcopy(func(w *simCluster) {
+		w.qemus.SetTiming(nonConverging())
+		w.injectAt("n1 page #1", w.qemus.BreakTunnels)
 		w.migrate(w.ctx)
 		if err := <-w.result; err == nil || !strings.Contains(err.Error(), "the guest is restarted on the target") {
 			t.Error(err)
@@ -109,7 +109,7 @@ func TestGuestRestartsIfPostcopyLosesItsMemory(t *testing.T) {
 		if err := w.verify(true); err != nil {
 			t.Error(err)
 		}
-		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
+		if got := w.qemus.Running(); !slices.Equal(got, []string{nodeB}) {
 			t.Errorf("the guest runs on %q", got)
 		}
 	}))
@@ -123,15 +123,15 @@ func TestGuestRunsExactlyOnceUnderEveryFaultInPostcopy(t *testing.T) {
 	} {
 		points := faultPointsOf(t, timing, postcopy)
 		lost := fault{
-			"an end of the tunnel is lost", func(w *world, _ context.CancelFunc) { w.lab.BreakTunnels() }, true,
+			"an end of the tunnel is lost", func(w *simCluster, _ context.CancelFunc) { w.qemus.BreakTunnels() }, true,
 		}
 		t.Run(name, func(t *testing.T) { sweep(t, timing, append(faults(), lost), points, postcopy) })
 	}
 }
 
 func TestPostcopyCannotBeCancelledOnceTargetRuns(t *testing.T) {
-	in(t, postcopy(func(w *world) {
-		w.lab.SetTiming(nonConverging())
+	inSimCluster(t, postcopy(func(w *simCluster) {
+		w.qemus.SetTiming(nonConverging())
 		ctx, cancel := context.WithCancel(w.ctx)
 		w.injectAt("n1 page #1", cancel)
 		w.migrate(ctx)
@@ -139,7 +139,7 @@ func TestPostcopyCannotBeCancelledOnceTargetRuns(t *testing.T) {
 			err != nil && !strings.Contains(err.Error(), "too late") {
 			t.Errorf("got %v", err)
 		}
-		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
+		if got := w.qemus.Running(); !slices.Equal(got, []string{nodeB}) {
 			t.Errorf("the guest runs on %q", got)
 		}
 	}))

@@ -33,8 +33,8 @@ func (m monitor) do(ctx context.Context, command string, args, out any) error {
 
 func (m monitor) block() block.Monitor { return block.Of(m.Conn) }
 
-// whilePaused runs f while the guest is paused. If the agent exits meanwhile, resolving the migration resumes the
-// guest.
+// whilePaused runs f while the guest is paused. If the agent (the per-node daemon) exits meanwhile, it resumes the
+// guest when it resolves the migration after its restart.
 func (m monitor) whilePaused(ctx context.Context, f func() error) error {
 	status, err := m.status(ctx)
 	if err != nil {

@@ -1,6 +1,7 @@
-// Package qemumigrate executes a live migration. It feeds events from QEMU, the store and the other node to the state
-// machines of core/migrate, and executes their actions. It does not start QEMU, and knows nothing of the network, the
-// guard or HTTP; the agent supplies those as functions.
+// Package qemumigrate executes a live migration. It feeds events from QEMU, the store (the cluster's etcd) and the
+// other node to the state machines of core/migrate, and executes their actions. It does not start QEMU, and knows
+// nothing of the network, the guard (the node's self-fencing daemon) or HTTP; the agent (the per-node daemon) supplies
+// those as functions.
 //
 // A migration exists while its migration record (model.Intent, "intent" in names) is in the store. Invariants: the
 // target resumes the guest only after the commit that made it the owner, and the source only after the abort that
@@ -59,8 +60,8 @@ type QEMU interface {
 	RefreshImages(ctx context.Context) error
 	// Disconnect removes the taps of a process that is about to be destroyed. Destroy removes those that remain.
 	Disconnect(ctx context.Context)
-	// Destroy terminates the process in any state, waits for it to exit, and removes its cgroup, guard protection, taps
-	// and sockets. It is idempotent.
+	// Destroy terminates the process in any state, waits for it to exit, and removes its cgroup, guard registration,
+	// taps and sockets. It is idempotent.
 	Destroy(ctx context.Context) error
 }
 
@@ -72,7 +73,7 @@ type StartRequest struct {
 	Config []byte
 	// Machine is the source's description of its running process. It is opaque to this package.
 	Machine []byte
-	// Protected means that the guest's cgroup must be under the guard before QEMU starts.
+	// Protected means that the guest's cgroup must be registered with the guard before QEMU starts.
 	Protected bool
 	// Volumes maps the IDs of the source's local volumes to their replacements. Disks is PrepareRequest.Disks.
 	Volumes map[string]string
@@ -162,7 +163,8 @@ type LocalState struct {
 	WasRunning     bool         `json:"was_running"`
 	// Postcopy is migrate.Stream.Postcopy. After the switch, the guest needs both nodes until all memory has arrived.
 	Postcopy bool `json:"postcopy,omitempty"`
-	// Other is the other node, and OtherEpoch its epoch in the migration record.
+	// Other is the other node, and OtherEpoch its epoch (a counter that rises each time it is fenced) in the migration
+	// record.
 	Other      string `json:"other,omitempty"`
 	OtherEpoch uint64 `json:"other_epoch,omitempty"`
 	// Peers are the addresses to which the source's QEMU connects, as host:port.
@@ -237,8 +239,8 @@ type TargetDeps struct {
 	) (map[string]string, error)
 	// Start starts QEMU with -S -incoming defer. Nothing is left behind on an error.
 	Start func(ctx context.Context, r StartRequest) (QEMU, error)
-	// Protect puts a guest's running process under the guard. It is called if the guest got a protection record during
-	// the migration.
+	// Protect puts a guest's running process under the guard. It is called if the guest got a protection record (the
+	// store's record of which node may run an HA-managed guest) during the migration.
 	Protect func(ctx context.Context, id model.VMID) error
 	// Ready returns an error if this node must not run HA-managed guests now, because it has no valid lease or another
 	// epoch. It is called just before the commit, and must not block. It may be nil.

@@ -19,14 +19,14 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// in runs f in a new world, inside a synctest bubble.
-func in(t *testing.T, f func(w *world)) {
+// inSimCluster runs f in a new simulated cluster, inside a synctest bubble.
+func inSimCluster(t *testing.T, f func(w *simCluster)) {
 	t.Helper()
 	synctest.Test(t, func(b *testing.T) {
 		failed := t.Failed()
-		w := newWorld(b)
+		w := newSimCluster(b)
 		defer w.close()
-		time.Sleep(100 * time.Millisecond) // between the agents' first and second polls
+		time.Sleep(100 * time.Millisecond) // between the first and second polls of the agents (the per-node daemons)
 		f(w)
 		if t.Failed() && !failed {
 			t.Log(w.trace())
@@ -35,7 +35,7 @@ func in(t *testing.T, f func(w *world)) {
 }
 
 func TestRunningGuestMigrates(t *testing.T) {
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
@@ -44,7 +44,7 @@ func TestRunningGuestMigrates(t *testing.T) {
 		if err := w.verify(false); err != nil {
 			t.Error(err)
 		}
-		if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) {
+		if got := w.qemus.Running(); !slices.Equal(got, []string{nodeB}) {
 			t.Errorf("the guest runs on %q", got)
 		}
 		kv, err := w.managerStore.Get(w.ctx, model.ProtectedPrefix+guest.String(), store.Local)
@@ -56,8 +56,8 @@ func TestRunningGuestMigrates(t *testing.T) {
 
 // The target can commit before the source's QEMU reports completion and its final counters.
 func TestFinalCountersAreReportedIfTheCommitComesFirst(t *testing.T) {
-	in(t, func(w *world) {
-		w.lab.SetTiming(qmptest.Timing{Round: time.Millisecond, Rounds: 1, Slack: 100 * time.Millisecond})
+	inSimCluster(t, func(w *simCluster) {
+		w.qemus.SetTiming(qmptest.Timing{Round: time.Millisecond, Rounds: 1, Slack: 100 * time.Millisecond})
 		var last model.Progress
 		var rounds []model.MigrationRound
 		w.progress = func(p model.Progress, now []model.MigrationRound) { last, rounds = p, now }
@@ -72,7 +72,7 @@ func TestFinalCountersAreReportedIfTheCommitComesFirst(t *testing.T) {
 }
 
 func TestFallbackToOneNetworkIsLogged(t *testing.T) {
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		w.config.Stream.MPTCP = true // which the fake does not support
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
@@ -82,7 +82,7 @@ func TestFallbackToOneNetworkIsLogged(t *testing.T) {
 			t.Error("the log does not mention the fallback to one network")
 		}
 	})
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		w.config.Stream.MPTCP, w.multipathErr = true, map[string]error{nodeA: errors.ErrUnsupported}
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil || !w.logged("Multipath TCP is missing or disabled on n1;") {
@@ -118,14 +118,14 @@ func TestFallbackToOneNetworkIsLogged(t *testing.T) {
 func TestAPausedGuestStaysPausedWhereverItEndsUp(t *testing.T) {
 	for _, c := range []struct {
 		at   string
-		what func(*world, context.CancelFunc)
+		what func(*simCluster, context.CancelFunc)
 		node string
 	}{
 		{"", nil, nodeB},
 		{"n2 txn answer #1", killAgent(nodeB), nodeB},
 		{"n1 received #1", loseQuorum(nodeB), nodeA},
 	} {
-		in(t, func(w *world) {
+		inSimCluster(t, func(w *simCluster) {
 			q, err := w.nodes[nodeA].currentAgent().hold(w.ctx, w.nodes[nodeA].process())
 			if err != nil {
 				t.Fatal(err)
@@ -142,7 +142,7 @@ func TestAPausedGuestStaysPausedWhereverItEndsUp(t *testing.T) {
 			if p := w.nodes[c.node].process(); p == nil || p.Status() == "running" || !p.HasImages() {
 				t.Errorf("%s: the guest runs, or has no images: %s", c.at, w.trace())
 			}
-			if v := w.lab.Violations(); len(v) > 0 {
+			if v := w.qemus.Violations(); len(v) > 0 {
 				t.Error(v)
 			}
 		})
@@ -150,7 +150,7 @@ func TestAPausedGuestStaysPausedWhereverItEndsUp(t *testing.T) {
 }
 
 func TestTargetResumesOnlyAfterTheCommit(t *testing.T) {
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		w.migrate(w.ctx)
 		<-w.result
 		synctest.Wait() // the source finishes at the commit, and the target resumes the guest after it
@@ -170,11 +170,11 @@ func TestTargetResumesOnlyAfterTheCommit(t *testing.T) {
 // fault is an injected failure, together with the recovery from it.
 type fault struct {
 	name    string
-	inject  func(w *world, cancel context.CancelFunc)
+	inject  func(w *simCluster, cancel context.CancelFunc)
 	reboots bool // it costs the guest its memory
 }
 
-func later(w *world, d time.Duration, f func()) {
+func later(w *simCluster, d time.Duration, f func()) {
 	w.wg.Go(func() {
 		if wait.Sleep(w.ctx, d) {
 			f()
@@ -182,16 +182,16 @@ func later(w *world, d time.Duration, f func()) {
 	})
 }
 
-func killAgent(name string) func(*world, context.CancelFunc) {
-	return func(w *world, _ context.CancelFunc) {
+func killAgent(name string) func(*simCluster, context.CancelFunc) {
+	return func(w *simCluster, _ context.CancelFunc) {
 		m := w.nodes[name]
 		m.currentAgent().kill()
 		later(w, 2*time.Second, m.startAgent)
 	}
 }
 
-func killQEMU(name string) func(*world, context.CancelFunc) {
-	return func(w *world, _ context.CancelFunc) {
+func killQEMU(name string) func(*simCluster, context.CancelFunc) {
+	return func(w *simCluster, _ context.CancelFunc) {
 		if p := w.nodes[name].process(); p != nil {
 			p.Die()
 		}
@@ -199,8 +199,8 @@ func killQEMU(name string) func(*world, context.CancelFunc) {
 }
 
 // breakMonitor closes an agent's connections to QEMU, which keeps running.
-func breakMonitor(name string) func(*world, context.CancelFunc) {
-	return func(w *world, _ context.CancelFunc) {
+func breakMonitor(name string) func(*simCluster, context.CancelFunc) {
+	return func(w *simCluster, _ context.CancelFunc) {
 		a := w.nodes[name].currentAgent()
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -211,16 +211,16 @@ func breakMonitor(name string) func(*world, context.CancelFunc) {
 }
 
 // breakBusyMonitor is breakMonitor for a QEMU that accepts no new connection for a while.
-func breakBusyMonitor(name string) func(*world, context.CancelFunc) {
-	return func(w *world, cancel context.CancelFunc) {
+func breakBusyMonitor(name string) func(*simCluster, context.CancelFunc) {
+	return func(w *simCluster, cancel context.CancelFunc) {
 		w.nodes[name].busy.Store(true)
 		later(w, 2*time.Second, func() { w.nodes[name].busy.Store(false) })
 		breakMonitor(name)(w, cancel)
 	}
 }
 
-func powerOff(name string) func(*world, context.CancelFunc) {
-	return func(w *world, _ context.CancelFunc) {
+func powerOff(name string) func(*simCluster, context.CancelFunc) {
+	return func(w *simCluster, _ context.CancelFunc) {
 		m := w.nodes[name]
 		w.mu.Lock()
 		a := m.agent
@@ -235,9 +235,9 @@ func powerOff(name string) func(*world, context.CancelFunc) {
 }
 
 // partition disconnects the two nodes from each other for a while. Both still reach the store.
-func partition(w *world, _ context.CancelFunc) {
+func partition(w *simCluster, _ context.CancelFunc) {
 	set := func(partitioned bool) {
-		w.lab.Partition(partitioned)
+		w.qemus.Partition(partitioned)
 		w.mu.Lock()
 		w.partitioned = partitioned
 		w.mu.Unlock()
@@ -246,8 +246,8 @@ func partition(w *world, _ context.CancelFunc) {
 	later(w, 20*time.Second, func() { set(false) })
 }
 
-func loseQuorum(names ...string) func(*world, context.CancelFunc) {
-	return func(w *world, _ context.CancelFunc) {
+func loseQuorum(names ...string) func(*simCluster, context.CancelFunc) {
+	return func(w *simCluster, _ context.CancelFunc) {
 		for _, n := range names {
 			w.nodes[n].store.SetQuorum(false)
 		}
@@ -259,13 +259,13 @@ func loseQuorum(names ...string) func(*world, context.CancelFunc) {
 	}
 }
 
-// isolate disconnects a node completely until it is fenced. Its guard kills its guests at the deadline, and it returns
-// half a minute later.
-func isolate(name string) func(*world, context.CancelFunc) {
-	return func(w *world, _ context.CancelFunc) {
+// isolate disconnects a node completely until it is fenced. Its guard (the self-fencing daemon) kills its guests when
+// its lease expires, and it returns half a minute later.
+func isolate(name string) func(*simCluster, context.CancelFunc) {
+	return func(w *simCluster, _ context.CancelFunc) {
 		m := w.nodes[name]
 		m.store.SetQuorum(false)
-		w.lab.Partition(true)
+		w.qemus.Partition(true)
 		w.mu.Lock()
 		w.partitioned = true
 		m.isolatedAt = time.Now()
@@ -277,7 +277,7 @@ func isolate(name string) func(*world, context.CancelFunc) {
 		})
 		later(w, 30*time.Second, func() {
 			m.store.SetQuorum(true)
-			w.lab.Partition(false)
+			w.qemus.Partition(false)
 			w.mu.Lock()
 			w.partitioned = false
 			m.isolatedAt = time.Time{}
@@ -286,15 +286,15 @@ func isolate(name string) func(*world, context.CancelFunc) {
 	}
 }
 
-func loseResponses(name string) func(*world, context.CancelFunc) {
-	return func(w *world, _ context.CancelFunc) { w.nodes[name].store.LoseNextAnswers(2) }
+func loseResponses(name string) func(*simCluster, context.CancelFunc) {
+	return func(w *simCluster, _ context.CancelFunc) { w.nodes[name].store.LoseNextAnswers(2) }
 }
 
 func faults() []fault {
 	return []fault{
 		{"the source's agent dies", killAgent(nodeA), false},
 		{"the target's agent dies", killAgent(nodeB), false},
-		{"both agents die", func(w *world, c context.CancelFunc) {
+		{"both agents die", func(w *simCluster, c context.CancelFunc) {
 			killAgent(nodeA)(w, c)
 			killAgent(nodeB)(w, c)
 		}, false},
@@ -303,7 +303,7 @@ func faults() []fault {
 		{"the source's monitor connection breaks", breakMonitor(nodeA), false},
 		{"the target's monitor connection breaks", breakMonitor(nodeB), false},
 		{"the monitor connection of a busy source breaks", breakBusyMonitor(nodeA), false},
-		{"the target's monitor connection breaks while it cannot commit", func(w *world, c context.CancelFunc) {
+		{"the target's monitor connection breaks while it cannot commit", func(w *simCluster, c context.CancelFunc) {
 			w.nodes[nodeB].store.SetQuorum(false)
 			later(w, 100*time.Millisecond, func() { breakMonitor(nodeB)(w, c) })
 			later(w, time.Second, func() { w.nodes[nodeB].store.SetQuorum(true) })
@@ -318,7 +318,7 @@ func faults() []fault {
 		{"no node has quorum", loseQuorum(nodeA, nodeB), false},
 		{"responses to the source are lost", loseResponses(nodeA), false},
 		{"responses to the target are lost", loseResponses(nodeB), false},
-		{"the user cancels", func(_ *world, cancel context.CancelFunc) { cancel() }, false},
+		{"the user cancels", func(_ *simCluster, cancel context.CancelFunc) { cancel() }, false},
 	}
 }
 
@@ -333,19 +333,19 @@ func timings() map[string]qmptest.Timing {
 	return map[string]qmptest.Timing{"target first": p, "source first": q}
 }
 
-// faultPoints lists the points of an undisturbed migration.
+// faultPoints lists the points of an undisturbed migration at which a fault can be injected.
 func faultPoints(t *testing.T, timing qmptest.Timing) (points []string) {
 	t.Helper()
 	return faultPointsOf(t, timing, defaultSetup)
 }
 
-func defaultSetup(f func(w *world)) func(w *world) { return f }
+func defaultSetup(f func(w *simCluster)) func(w *simCluster) { return f }
 
-// faultPointsOf is faultPoints for a world with another setup.
-func faultPointsOf(t *testing.T, timing qmptest.Timing, setup func(func(w *world)) func(w *world)) (points []string) {
+// faultPointsOf is like faultPoints, for a simulated cluster with another setup.
+func faultPointsOf(t *testing.T, timing qmptest.Timing, setup func(func(w *simCluster)) func(w *simCluster)) (points []string) {
 	t.Helper()
-	in(t, setup(func(w *world) {
-		w.lab.SetTiming(timing)
+	inSimCluster(t, setup(func(w *simCluster) {
+		w.qemus.SetTiming(timing)
 		w.migrate(w.ctx)
 		<-w.result
 		time.Sleep(2 * time.Second)
@@ -369,7 +369,7 @@ func faultPointsOf(t *testing.T, timing qmptest.Timing, setup func(func(w *world
 
 // sweep injects each fault at one point, spread evenly over the migration, and in the full tier at every point.
 func sweep(
-	t *testing.T, timing qmptest.Timing, faults []fault, points []string, setup func(func(w *world)) func(w *world),
+	t *testing.T, timing qmptest.Timing, faults []fault, points []string, setup func(func(w *simCluster)) func(w *simCluster),
 ) {
 	t.Run("one point", func(t *testing.T) {
 		injected := 0
@@ -414,11 +414,11 @@ func TestGuestRunsExactlyOnceUnderEveryFault(t *testing.T) {
 }
 
 func runWithFault(
-	t *testing.T, timing qmptest.Timing, f fault, point string, setup func(func(w *world)) func(w *world),
+	t *testing.T, timing qmptest.Timing, f fault, point string, setup func(func(w *simCluster)) func(w *simCluster),
 ) (injected bool) {
 	t.Helper()
-	in(t, setup(func(w *world) {
-		w.lab.SetTiming(timing)
+	inSimCluster(t, setup(func(w *simCluster) {
+		w.qemus.SetTiming(timing)
 		ctx, cancel := context.WithCancel(w.ctx)
 		defer cancel()
 		w.injectAt(point, func() { f.inject(w, cancel) })
@@ -429,8 +429,8 @@ func runWithFault(
 			w.mu.Lock()
 			injected = w.injected
 			w.mu.Unlock()
-			if err == nil && !slices.Equal(w.lab.Running(), []string{nodeB}) && !f.reboots {
-				t.Errorf("%s at %q: success was reported, and the guest runs on %q", f.name, point, w.lab.Running())
+			if err == nil && !slices.Equal(w.qemus.Running(), []string{nodeB}) && !f.reboots {
+				t.Errorf("%s at %q: success was reported, and the guest runs on %q", f.name, point, w.qemus.Running())
 			}
 		default:
 			t.Errorf("%s at %q: the migration did not end", f.name, point)
@@ -450,7 +450,7 @@ func runWithFault(
 }
 
 func TestCancellationIsReturnedToTheCaller(t *testing.T) {
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		ctx, cancel := context.WithCancel(w.ctx)
 		w.injectAt("n1 migrating #1", cancel)
 		w.migrate(ctx)
@@ -458,7 +458,7 @@ func TestCancellationIsReturnedToTheCaller(t *testing.T) {
 		if !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "the guest stays on this node") {
 			t.Errorf("got %v", err)
 		}
-		if got := w.lab.Running(); !slices.Equal(got, []string{nodeA}) {
+		if got := w.qemus.Running(); !slices.Equal(got, []string{nodeA}) {
 			t.Errorf("the guest runs on %q", got)
 		}
 	})
@@ -467,7 +467,7 @@ func TestCancellationIsReturnedToTheCaller(t *testing.T) {
 // The guest's configuration returns to a node that still has a process with old memory, which must not resume.
 
 func TestSourceDoesNotResumeStaleMemory(t *testing.T) {
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		w.injectAt("n2 txn answer #1", func() {
 			m := w.nodes[nodeA]
 			m.currentAgent().kill()
@@ -479,25 +479,25 @@ func TestSourceDoesNotResumeStaleMemory(t *testing.T) {
 		if err := w.verify(true); err != nil {
 			t.Error(err)
 		}
-		if got := w.lab.Running(); !slices.Equal(got, []string{nodeA}) || w.booted() != 2 {
+		if got := w.qemus.Running(); !slices.Equal(got, []string{nodeA}) || w.booted() != 2 {
 			t.Errorf("the guest runs on %q after %d boots", got, w.booted())
 		}
 	})
 }
 
 func TestTargetDoesNotResumeStaleMemory(t *testing.T) {
-	for name, inject := range map[string]func(w *world){
-		"without a quorum": func(w *world) {
+	for name, inject := range map[string]func(w *simCluster){
+		"without a quorum": func(w *simCluster) {
 			w.nodes[nodeB].store.SetQuorum(false)
 			later(w, 40*time.Second, func() { w.nodes[nodeB].store.SetQuorum(true) })
 		},
-		"without its agent": func(w *world) {
+		"without its agent": func(w *simCluster) {
 			w.nodes[nodeB].currentAgent().kill()
 			later(w, 40*time.Second, w.nodes[nodeB].startAgent)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			in(t, func(w *world) {
+			inSimCluster(t, func(w *simCluster) {
 				w.injectAt("n1 received #1", func() {
 					inject(w)
 					later(w, 10*time.Second, func() { powerOff(nodeA)(w, nil) })
@@ -507,7 +507,7 @@ func TestTargetDoesNotResumeStaleMemory(t *testing.T) {
 				if err := w.verify(true); err != nil {
 					t.Error(err)
 				}
-				if got := w.lab.Running(); !slices.Equal(got, []string{nodeB}) || w.booted() != 2 {
+				if got := w.qemus.Running(); !slices.Equal(got, []string{nodeB}) || w.booted() != 2 {
 					t.Errorf("the guest runs on %q after %d boots", got, w.booted())
 				}
 			})
@@ -516,8 +516,8 @@ func TestTargetDoesNotResumeStaleMemory(t *testing.T) {
 }
 
 func TestNonConvergingMigrationRaisesDowntimeLimit(t *testing.T) {
-	in(t, func(w *world) {
-		w.lab.SetTiming(qmptest.Timing{Round: 350 * time.Millisecond, Rounds: 3, Downtime: 350 * time.Millisecond})
+	inSimCluster(t, func(w *simCluster) {
+		w.qemus.SetTiming(qmptest.Timing{Round: 350 * time.Millisecond, Rounds: 3, Downtime: 350 * time.Millisecond})
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil {
 			t.Error(err)
@@ -529,8 +529,8 @@ func TestNonConvergingMigrationRaisesDowntimeLimit(t *testing.T) {
 }
 
 func TestMigrationThatNeverConvergesIsAborted(t *testing.T) {
-	in(t, func(w *world) {
-		w.lab.SetTiming(qmptest.Timing{Round: time.Second, Rounds: 3, Downtime: time.Minute})
+	inSimCluster(t, func(w *simCluster) {
+		w.qemus.SetTiming(qmptest.Timing{Round: time.Second, Rounds: 3, Downtime: time.Minute})
 		w.migrate(w.ctx)
 		err := <-w.result
 		if err == nil || !strings.Contains(err.Error(), "throttled by 95 %") {
@@ -540,14 +540,14 @@ func TestMigrationThatNeverConvergesIsAborted(t *testing.T) {
 		if err := w.verify(false); err != nil {
 			t.Error(err)
 		}
-		if got := w.lab.Running(); !slices.Equal(got, []string{nodeA}) {
+		if got := w.qemus.Running(); !slices.Equal(got, []string{nodeA}) {
 			t.Errorf("the guest runs on %q", got)
 		}
 	})
 }
 
 func TestWithoutAQuorumAMigrationIsRefusedWithinASecond(t *testing.T) {
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		w.nodes[nodeA].store.SetQuorum(false)
 		began := time.Now()
 		w.migrate(w.ctx)
@@ -559,7 +559,7 @@ func TestWithoutAQuorumAMigrationIsRefusedWithinASecond(t *testing.T) {
 }
 
 func TestOnlyOneTaskMigratesAGuestAtATime(t *testing.T) {
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		a := w.nodes[nodeA].currentAgent()
 		w.migrate(w.ctx)
 		time.Sleep(30 * time.Millisecond)
@@ -577,7 +577,7 @@ func TestOnlyOneTaskMigratesAGuestAtATime(t *testing.T) {
 
 // A comparison with revision 0 matches a missing migration record, so the commit must never use it.
 func TestCommitFailsWithoutMigrationRecord(t *testing.T) {
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		c := committer{
 			TargetDeps: w.nodes[nodeB].currentAgent().targetDeps(), id: guest, local: LocalState{Task: "UPID:1"},
 		}
@@ -597,7 +597,7 @@ func TestCommitFailsWithoutMigrationRecord(t *testing.T) {
 }
 
 func TestFencedTargetCannotCommit(t *testing.T) {
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		d := w.nodes[nodeA].currentAgent().deps()
 		_, rev, _, err := d.writeIntent(w.ctx, Request{VMID: guest, Target: nodeB, Task: "UPID:1"})
 		if err != nil {
@@ -639,7 +639,7 @@ func TestFencedTargetCannotCommit(t *testing.T) {
 }
 
 func TestGuestProtectedDuringMigrationIsGuardedBeforeTheCommit(t *testing.T) {
-	in(t, func(w *world) {
+	inSimCluster(t, func(w *simCluster) {
 		d := w.nodes[nodeA].currentAgent().deps()
 		_, rev, _, err := d.writeIntent(w.ctx, Request{VMID: guest, Target: nodeB, Task: "UPID:1"})
 		if err != nil {

@@ -95,20 +95,20 @@ func (q *realQEMU) Destroy(context.Context) error {
 	return q.conn.Close()
 }
 
-// realLab runs real QEMU processes. One directory has their shared image, sockets and RAM.
-type realLab struct {
+// realFixture runs real QEMU processes. One directory has their shared image, sockets and RAM.
+type realFixture struct {
 	t   testing.TB
 	dir string
 
-	mu    sync.Mutex
-	procs map[string]*realQEMU
-	lines []string
-	own   bool // each node has its own image
+	mu        sync.Mutex
+	procs     map[string]*realQEMU
+	lines     []string
+	ownImages bool // each node has its own image
 	// memory is a file that is loaded into the guest's memory. With "", the memory is almost empty.
 	memory string
 }
 
-func newRealLab(t testing.TB) *realLab {
+func newRealFixture(t testing.TB) *realFixture {
 	t.Helper()
 	testutil.NeedQEMU(t)
 	for _, program := range []string{"qemu-img"} {
@@ -116,7 +116,7 @@ func newRealLab(t testing.TB) *realLab {
 			t.Skipf("needs %s", program)
 		}
 	}
-	r := &realLab{t: t, dir: t.TempDir(), procs: map[string]*realQEMU{}}
+	r := &realFixture{t: t, dir: t.TempDir(), procs: map[string]*realQEMU{}}
 	out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.image(),
 		"64M").CombinedOutput()
 	if err != nil {
@@ -127,17 +127,17 @@ func newRealLab(t testing.TB) *realLab {
 }
 
 // destroy kills all QEMU processes. It is idempotent.
-func (r *realLab) destroy() {
+func (r *realFixture) destroy() {
 	for _, q := range r.procs {
 		_ = q.Destroy(context.Background())
 	}
 }
 
-func (r *realLab) image() string { return filepath.Join(r.dir, "disk.qcow2") }
+func (r *realFixture) image() string { return filepath.Join(r.dir, "disk.qcow2") }
 
 // drive is the guest's disk on a node.
-func (r *realLab) drive(name string) []string {
-	if !r.own {
+func (r *realFixture) drive(name string) []string {
+	if !r.ownImages {
 		return []string{"-drive", "file=" + r.image() + ",format=qcow2,if=virtio"}
 	}
 	return []string{
@@ -146,7 +146,7 @@ func (r *realLab) drive(name string) []string {
 	}
 }
 
-func (r *realLab) start(ctx context.Context, name string, args ...string) (*realQEMU, error) {
+func (r *realFixture) start(ctx context.Context, name string, args ...string) (*realQEMU, error) {
 	socket := filepath.Join(r.dir, fmt.Sprintf("%s-%d.qmp", name, len(r.procs)))
 	args = append([]string{
 		"-machine", "pc", "-accel", "tcg", "-m", "64", "-nodefaults", "-display", "none",
@@ -185,18 +185,18 @@ func (r *realLab) start(ctx context.Context, name string, args ...string) (*real
 }
 
 // locked reports whether some process holds the image for writing.
-func (r *realLab) locked() bool {
+func (r *realFixture) locked() bool {
 	return exec.Command("qemu-img", "info", "-q", r.image()).Run() != nil
 }
 
 // log is what was logged until now.
-func (r *realLab) log() string {
+func (r *realFixture) log() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return strings.Join(r.lines, "\n")
 }
 
-func (r *realLab) deps(c *mem.Cluster, name string) Deps {
+func (r *realFixture) deps(c *mem.Cluster, name string) Deps {
 	return Deps{
 		Node: name, Store: c.Open(name), States: &memStates{}, Claims: &Claims{}, Config: migrate.Defaults(),
 		CheckMultipath: network.CheckMultipath,
@@ -241,8 +241,8 @@ func seed(t testing.TB, c *mem.Cluster) {
 	}
 }
 
-// direct is a Peer without a network.
-type direct struct{ *Target }
+// directPeer is a Peer without a network.
+type directPeer struct{ *Target }
 
 func status(t testing.TB, q *realQEMU) string {
 	t.Helper()
@@ -254,7 +254,7 @@ func status(t testing.TB, q *realQEMU) string {
 }
 
 // pair starts a running source and the Target of the other node.
-func (r *realLab) pair(t testing.TB) (*realQEMU, SourceDeps) {
+func (r *realFixture) pair(t testing.TB) (*realQEMU, SourceDeps) {
 	t.Helper()
 	c := mem.New()
 	seed(t, c)
@@ -272,11 +272,11 @@ func (r *realLab) pair(t testing.TB) (*realQEMU, SourceDeps) {
 		},
 	})
 	t.Cleanup(in.Close)
-	return a, SourceDeps{Deps: r.deps(c, nodeA), Peer: direct{in}, Stopping: t.Context()}
+	return a, SourceDeps{Deps: r.deps(c, nodeA), Peer: directPeer{in}, Stopping: t.Context()}
 }
 
 func TestRealQEMUMigratesWithItsImageLock(t *testing.T) {
-	r := newRealLab(t)
+	r := newRealFixture(t)
 	a, d := r.pair(t)
 	if !r.locked() {
 		t.Fatal("the running source holds no image lock")
@@ -299,7 +299,7 @@ func TestRealQEMUMigratesWithItsImageLock(t *testing.T) {
 }
 
 func TestRealQEMUCanChangeDisksAfterMigratingAPausedGuest(t *testing.T) {
-	r := newRealLab(t)
+	r := newRealFixture(t)
 	a, d := r.pair(t)
 	snapshot := map[string]string{"device": "virtio0", "name": "one"}
 	for _, err := range []error{
@@ -337,7 +337,7 @@ func TestRealQEMUAcceptsEveryStream(t *testing.T) {
 			if s.Postcopy && !testutil.Privileged() {
 				t.Skip("needs privileges to use userfaultfd")
 			}
-			r := newRealLab(t)
+			r := newRealFixture(t)
 			_, d := r.pair(t)
 			d.Config.Stream = s
 			var rounds []model.MigrationRound
@@ -358,7 +358,7 @@ func TestRealQEMUAcceptsEveryStream(t *testing.T) {
 }
 
 func TestRealQEMUReportsWhyItCannotListen(t *testing.T) {
-	r := newRealLab(t)
+	r := newRealFixture(t)
 	b := testutil.Value(r.start(t.Context(), nodeB, "-incoming", "defer"))(t)
 	taken := testutil.Value(net.Listen("tcp", "127.0.0.1:0"))(t)
 	defer taken.Close()
@@ -370,7 +370,7 @@ func TestRealQEMUReportsWhyItCannotListen(t *testing.T) {
 }
 
 func TestRealQEMUKeepsRunningOnSourceAfterCancel(t *testing.T) {
-	r := newRealLab(t)
+	r := newRealFixture(t)
 	a, d := r.pair(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

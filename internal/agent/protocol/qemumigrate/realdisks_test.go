@@ -54,7 +54,7 @@ func (q *realQEMU) CopyChanges(ctx context.Context, c block.Changes) error {
 	return block.Of(q).CopyChanges(ctx, c)
 }
 
-func (r *realLab) imageOf(name string) string { return filepath.Join(r.dir, name+".qcow2") }
+func (r *realFixture) imageOf(name string) string { return filepath.Join(r.dir, name+".qcow2") }
 
 // write makes the guest on q write a byte value at an offset of its disk.
 func write(t *testing.T, q *realQEMU, value, place int) {
@@ -73,7 +73,7 @@ func writeBytes(t *testing.T, q *realQEMU, value, place, length int) {
 	}
 }
 
-func (r *realLab) holds(node string, value, place int) {
+func (r *realFixture) wantPattern(node string, value, place int) {
 	r.t.Helper()
 	out, err := exec.CommandContext(r.t.Context(), "qemu-io", "-f", "qcow2",
 		"-c", fmt.Sprintf("read -P %d %dM 64k", value, place), r.imageOf(node)).CombinedOutput()
@@ -83,7 +83,7 @@ func (r *realLab) holds(node string, value, place int) {
 }
 
 // disks creates an image of that size for each node. The source's has data to copy.
-func (r *realLab) disks(t *testing.T, size string) {
+func (r *realFixture) disks(t *testing.T, size string) {
 	t.Helper()
 	for _, node := range []string{nodeA, nodeB} {
 		if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node),
@@ -100,8 +100,8 @@ func (r *realLab) disks(t *testing.T, size string) {
 func TestRealQEMUMigratesWithALocalDisk(t *testing.T) {
 	for name, stream := range map[string]migrate.Stream{"encrypted": {Secure: true}, "unencrypted": {}} {
 		t.Run(name, func(t *testing.T) {
-			r := newRealLab(t)
-			r.own = true
+			r := newRealFixture(t)
+			r.ownImages = true
 			for _, node := range []string{nodeA, nodeB} {
 				if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2",
 					r.imageOf(node), "64M").CombinedOutput(); err != nil {
@@ -135,10 +135,10 @@ func TestRealQEMUMigratesWithALocalDisk(t *testing.T) {
 			if !wrote {
 				t.Error("nothing was written while the memory was copied")
 			}
-			r.holds(nodeB, 1, 0)
-			r.holds(nodeB, 2, 8)
-			r.holds(nodeB, 3, 16)
-			r.holds(nodeA, 2, 8)
+			r.wantPattern(nodeB, 1, 0)
+			r.wantPattern(nodeB, 2, 8)
+			r.wantPattern(nodeB, 3, 16)
+			r.wantPattern(nodeA, 2, 8)
 			t.Log(r.log())
 		})
 	}
@@ -163,8 +163,8 @@ func TestRealQEMUKeepsRunningIfTheMirrorTargetHangs(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := newRealLab(t)
-			r.own = true
+			r := newRealFixture(t)
+			r.ownImages = true
 			r.disks(t, "256M")
 			a, d := r.pair(t)
 			d.Config.Stream, d.Config.Disks, d.Config.Bandwidth = migrate.Stream{}, true, 32<<20
@@ -215,8 +215,8 @@ func TestRealQEMUKeepsRunningIfTheMirrorTargetHangs(t *testing.T) {
 }
 
 func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
-	r := newRealLab(t)
-	r.own = true
+	r := newRealFixture(t)
+	r.ownImages = true
 	for _, node := range []string{nodeA, nodeB} {
 		if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node),
 			"64M").CombinedOutput(); err != nil {
@@ -255,16 +255,16 @@ func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
 	if !wrote {
 		t.Error("nothing was written while the memory was copied")
 	}
-	r.holds(nodeB, 1, 8)
-	r.holds(nodeB, 2, 16)
-	r.holds(nodeB, 4, 36)
-	r.holds(nodeB, 9, 40)
+	r.wantPattern(nodeB, 1, 8)
+	r.wantPattern(nodeB, 2, 16)
+	r.wantPattern(nodeB, 4, 36)
+	r.wantPattern(nodeB, 9, 40)
 }
 
 func TestRealQEMUCatchesUpAfterAStallAndACancellation(t *testing.T) {
 	testutil.Slow(t, "stops a real QEMU for 30 s")
-	r := newRealLab(t)
-	r.own = true
+	r := newRealFixture(t)
+	r.ownImages = true
 	r.disks(t, "64M")
 	a, d := r.pair(t)
 	d.Config.Disks, d.Config.DiskBandwidth = true, 16<<20
@@ -298,5 +298,5 @@ func TestRealQEMUCatchesUpAfterAStallAndACancellation(t *testing.T) {
 	b := r.procs[nodeB]
 	testutil.Eventually(t, "the target runs", func() bool { return status(t, b) == "running" })
 	testutil.Must(t, b.Destroy(t.Context()))
-	r.holds(nodeB, 4, 31)
+	r.wantPattern(nodeB, 4, 31)
 }

@@ -43,7 +43,8 @@ func getJSON[T any](ctx context.Context, d Deps, key string, r store.Read) (v T,
 	return v, kv, nil
 }
 
-// epoch returns a node's epoch and liveness record. It returns an error if the node is fenced or has never registered.
+// epoch returns a node's epoch, a counter that rises each time it is fenced, and its liveness record. It returns an
+// error if the node is fenced or has never registered.
 func (d Deps) epoch(ctx context.Context, node string, r store.Read) (uint64, store.KV, error) {
 	live, kv, err := getJSON[model.Live](ctx, d, model.LivePrefix+node, r)
 	switch {
@@ -57,8 +58,9 @@ func (d Deps) epoch(ctx context.Context, node string, r store.Read) (uint64, sto
 	return live.Epoch, kv, nil
 }
 
-// hasEpoch reports whether a node has the given epoch and is not fenced.
-func (d Deps) hasEpoch(ctx context.Context, node string, epoch uint64) (bool, error) {
+// unfencedSince reports whether a node is not fenced and still has the given epoch, so that it has not been fenced
+// since it had that epoch.
+func (d Deps) unfencedSince(ctx context.Context, node string, epoch uint64) (bool, error) {
 	now, kv, err := d.epoch(ctx, node, store.Linearizable)
 	if err != nil && kv.ModRevision == 0 && !errors.Is(err, model.ErrUnavailable) {
 		return false, err
@@ -109,7 +111,7 @@ func (d Deps) deleteIntent(ctx context.Context, id model.VMID, revision int64) e
 	return err
 }
 
-// ownership is what the store says about a guest and this node.
+// ownership is what the store (etcd) says about a guest and this node.
 type ownership struct {
 	intent bool // this task's migration record still exists
 	owner  bool // the configuration is under this node's path

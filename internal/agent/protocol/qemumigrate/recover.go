@@ -11,8 +11,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Recover resolves a guest's migration that an agent restart has interrupted, and returns model.ErrNotFound if there is
-// none. It can take long, because a target waits for the remaining memory, and no decision is possible without quorum.
+// Recover resolves a guest's migration that a restart of the agent (the per-node daemon) has interrupted, and returns
+// model.ErrNotFound if there is none. It can take long, because a target waits for the remaining memory, and no
+// decision is possible without quorum.
 //
 // Call it for each guest that has a state file or a migration record (model.Intent) that names this node, before
 // anything else acts on the guest. It claims the guest, and returns model.ErrBusy if that fails. When ctx ends, it

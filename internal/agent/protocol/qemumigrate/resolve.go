@@ -112,7 +112,7 @@ func (s *resolver) activateImages(ctx context.Context, f migrate.Facts) error {
 		s.refusals >= maxActivations {
 		return nil
 	}
-	if err := claimDisks(ctx, s.qemu, s.local); err != nil {
+	if err := prepareDisksForActivation(ctx, s.qemu, s.local); err != nil {
 		return err // does not count as a refusal, so it is retried for as long as the storage is down
 	}
 	err := monitor{s.qemu.QMP()}.activateImages(ctx)
@@ -122,8 +122,9 @@ func (s *resolver) activateImages(ctx context.Context, f migrate.Facts) error {
 	return err
 }
 
-// claimDisks prepares the disks of a guest that this node owns for their activation.
-func claimDisks(ctx context.Context, q QEMU, n LocalState) error {
+// prepareDisksForActivation makes a target that now owns the guest see all that the source wrote to its disks, before
+// they are activated.
+func prepareDisksForActivation(ctx context.Context, q QEMU, n LocalState) error {
 	if len(n.Volumes) > 0 {
 		if err := (monitor{q.QMP()}).unexportDisks(ctx); err != nil {
 			return err
@@ -151,10 +152,10 @@ func (s *resolver) facts(ctx context.Context) (migrate.Facts, int64, error) {
 	}
 	f.Intent, f.Owner, f.MemoryCurrent = o.intent, o.owner, o.proven
 	if f.Intent && f.Role == migrate.RoleTarget {
-		if f.EpochCurrent, err = s.deps.hasEpoch(ctx, s.deps.Node, in.TargetEpoch); err != nil {
+		if f.EpochCurrent, err = s.deps.unfencedSince(ctx, s.deps.Node, in.TargetEpoch); err != nil {
 			return f, 0, err
 		}
-		source, err := s.deps.hasEpoch(ctx, in.Source, in.SourceEpoch)
+		source, err := s.deps.unfencedSince(ctx, in.Source, in.SourceEpoch)
 		if err != nil {
 			return f, 0, err
 		}
@@ -275,7 +276,7 @@ func (s *resolver) do(ctx context.Context, step migrate.Step, revision int64) er
 
 func (s *resolver) resume(ctx context.Context) error {
 	m := monitor{s.qemu.QMP()}
-	if err := claimDisks(ctx, s.qemu, s.local); err != nil {
+	if err := prepareDisksForActivation(ctx, s.qemu, s.local); err != nil {
 		return err
 	}
 	if err := m.cont(ctx); err != nil {

@@ -33,7 +33,8 @@ func (f *failure) Unwrap() error { return f.cause }
 // When ctx ends, the migration is cancelled and the guest stays, unless the target already has the memory. In that
 // case, the source's abort races with the target's commit, and the first transaction in the store wins.
 //
-// Unless the agent stops, Source returns only when the outcome is known, which can take long without quorum.
+// Unless the agent (the per-node daemon) stops, Source returns only when the outcome is known, which can take long
+// without quorum.
 func Source(ctx context.Context, d SourceDeps, r Request) error {
 	free, err := d.Claims.Claim(r.VMID)
 	if err != nil {

@@ -8,8 +8,8 @@ import (
 
 // BeginOffline writes the migration record (model.Intent) for a stopped guest, and returns its revision. While the
 // record exists, no node starts or migrates the guest. The transaction that moves the configuration must also delete
-// it. The errors are those of Source. After an error the record may exist nevertheless; an agent that finds it without
-// a task aborts the migration.
+// it. The errors are those of Source. After an error the record may exist nevertheless; a node that finds it without a
+// running task aborts the migration.
 func (d Deps) BeginOffline(ctx context.Context, r Request) (revision int64, err error) {
 	_, revision, _, err = d.writeIntent(ctx, r)
 	return revision, err

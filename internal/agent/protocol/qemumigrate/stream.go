@@ -36,8 +36,8 @@ ssbzSibBsu/6iGtCOGEoXJf//////////wIBAg==
 -----END DH PARAMETERS-----
 `
 
-// newKey generates the key for one migration's stream. The agents exchange it over their own TLS connection, so that no
-// guest's process ever holds a certificate of its node.
+// newKey generates the key for one migration's stream. The nodes' daemons exchange it over their own TLS connection, so
+// that no guest's process ever holds a certificate of its node.
 func newKey() string {
 	b := make([]byte, 32)
 	_, _ = rand.Read(b) // it never fails

@@ -17,8 +17,8 @@ func TestStatusAndLogAccountForEveryRoundAndTheDowntime(t *testing.T) {
 		"store is quicker than QEMU": {Round: time.Millisecond, Rounds: 2, Slack: 100 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
-			in(t, func(w *world) {
-				w.lab.SetTiming(timing)
+			inSimCluster(t, func(w *simCluster) {
+				w.qemus.SetTiming(timing)
 				var last model.Progress
 				var rounds []model.MigrationRound
 				w.progress = func(p model.Progress, now []model.MigrationRound) { last, rounds = p, now }

@@ -32,8 +32,8 @@ func NewTarget(d TargetDeps) *Target {
 	return t
 }
 
-// Close stops all incoming migrations without resolving them, and waits for their goroutines. The restarted agent
-// resolves them in Recover.
+// Close stops all incoming migrations without resolving them, and waits for their goroutines. The restarted agent (the
+// per-node daemon) resolves them in Recover.
 func (t *Target) Close() {
 	t.mu.Lock() // so that a migration that is just beginning is waited for
 	t.end(ErrAbandoned)
@@ -435,7 +435,7 @@ func (r *target) hosts() ([]string, error) {
 // resume resumes the guest, unless it was paused before the migration.
 func (r *target) resume(ctx context.Context) migrate.Event {
 	owned := time.Now()
-	if err := claimDisks(ctx, r.qemu, r.local); err != nil {
+	if err := prepareDisksForActivation(ctx, r.qemu, r.local); err != nil {
 		return migrate.Failed{Reason: err.Error()}
 	}
 	r.addTrackingBitmaps(ctx)

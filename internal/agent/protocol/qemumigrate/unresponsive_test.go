@@ -23,28 +23,28 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// wire is the network between a source and its target. After some bytes it stops forwarding, and keeps the connections
-// open.
-type wire struct {
+// stallingLink is the network between a source and its target. After some bytes it stops forwarding, and keeps the
+// connections open.
+type stallingLink struct {
 	Peer
 	l    net.Listener
 	left *atomic.Int64
 	end  <-chan struct{}
 }
 
-func newWire(t *testing.T, p Peer, bytes int64) wire {
+func newStallingLink(t *testing.T, p Peer, bytes int64) stallingLink {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = l.Close() })
-	w := wire{p, l, new(atomic.Int64), t.Context().Done()}
+	w := stallingLink{p, l, new(atomic.Int64), t.Context().Done()}
 	w.left.Store(bytes)
 	return w
 }
 
-func (w wire) Prepare(ctx context.Context, r PrepareRequest) (PrepareResponse, error) {
+func (w stallingLink) Prepare(ctx context.Context, r PrepareRequest) (PrepareResponse, error) {
 	reply, err := w.Peer.Prepare(ctx, r)
 	if err != nil {
 		return reply, err
@@ -54,7 +54,7 @@ func (w wire) Prepare(ctx context.Context, r PrepareRequest) (PrepareResponse, e
 	return reply, err
 }
 
-func (w wire) serve(target string) {
+func (w stallingLink) serve(target string) {
 	for {
 		near, err := w.l.Accept()
 		if err != nil {
@@ -70,7 +70,7 @@ func (w wire) serve(target string) {
 	}
 }
 
-func (w wire) carry(to, from net.Conn) {
+func (w stallingLink) carry(to, from net.Conn) {
 	b := make([]byte, 4096)
 	for {
 		n, err := from.Read(b)
@@ -89,7 +89,7 @@ func (w wire) carry(to, from net.Conn) {
 }
 
 // fill gives the guests of r 40 MiB of memory that is not empty.
-func (r *realLab) fill() {
+func (r *realFixture) fill() {
 	r.t.Helper()
 	r.memory = filepath.Join(r.dir, "memory")
 	f, err := os.Create(r.memory)
@@ -108,11 +108,11 @@ func TestRealQEMUResumesIfTargetHangsInSwitchover(t *testing.T) {
 	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
 	for name, s := range map[string]migrate.Stream{"unencrypted": {}, "encrypted": migrate.Defaults().Stream} {
 		t.Run(name, func(t *testing.T) {
-			r := newRealLab(t)
+			r := newRealFixture(t)
 			r.fill()
 			a, d := r.pair(t)
 			// QEMU sends half a megabyte before it starts the switchover.
-			d.Peer, d.Config.Stream = newWire(t, d.Peer, 4<<20), s
+			d.Peer, d.Config.Stream = newStallingLink(t, d.Peer, 4<<20), s
 			d.Config.Bandwidth, d.Config.Downtime = 5<<20, time.Minute
 			ended := make(chan error, 1)
 			go func() { ended <- Source(t.Context(), d, Request{VMID: guest, Target: nodeB, Task: "UPID:1"}) }()
@@ -132,13 +132,14 @@ func TestRealQEMUResumesIfTargetHangsInSwitchover(t *testing.T) {
 	}
 }
 
-// The agent dies in the switchover. QEMU accepts no new QMP client then, so the next agent must free it without QMP.
+// The agent (the per-node daemon) dies in the switchover. QEMU accepts no new QMP client then, so the restarted agent
+// must free it without QMP.
 func TestRealQEMUResumesIfAgentDiesAndTargetHangsInSwitchover(t *testing.T) {
 	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
-	r := newRealLab(t)
+	r := newRealFixture(t)
 	r.fill()
 	a, d := r.pair(t)
-	w := newWire(t, d.Peer, 4<<20)
+	w := newStallingLink(t, d.Peer, 4<<20)
 	stopping, kill := context.WithCancel(t.Context())
 	d.Peer, d.Stopping = w, stopping
 	d.Config.Bandwidth, d.Config.Downtime, d.Config.SwitchoverLimit = 5<<20, time.Minute, time.Minute

@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// pool is a fake storage whose volumes consist only of their snapshots. The lab tests the real one.
+// pool is a fake storage whose volumes consist only of their snapshots. The integration tests use real ZFS.
 type pool struct {
 	snapsync.Storage
 	volumes    map[string]storage.Lineage
@@ -213,7 +213,7 @@ func (n *nodes) cycle(t *testing.T, volumes ...string) error {
 	return err
 }
 
-func (n *nodes) full() int {
+func (n *nodes) fullSyncs() int {
 	return strings.Count(strings.Join(n.log, "\n"), ": full sync")
 }
 
@@ -228,7 +228,7 @@ func newNodes() *nodes {
 
 func TestNextCycleRepairsAnInterruptedOne(t *testing.T) {
 	n := newNodes()
-	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.full() != 2 {
+	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.fullSyncs() != 2 {
 		t.Fatalf("first cycle: %v: %q", err, n.log)
 	}
 	n.failAt = "tank:b"
@@ -241,7 +241,7 @@ func TestNextCycleRepairsAnInterruptedOne(t *testing.T) {
 		t.Errorf("%d snapshots are kept after failures, want the common one and the last", local)
 	}
 	n.failAt = ""
-	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.full() != 0 {
+	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.fullSyncs() != 0 {
 		t.Fatalf("cycle after failures: %v: %q", err, n.log)
 	}
 	for v := range n.local.volumes {
@@ -252,7 +252,7 @@ func TestNextCycleRepairsAnInterruptedOne(t *testing.T) {
 	}
 }
 
-func (n *nodes) resumed() int {
+func (n *nodes) resumedTransfers() int {
 	return strings.Count(strings.Join(n.log, "\n"), "resuming interrupted transfer")
 }
 
@@ -264,11 +264,11 @@ func TestCycleFirstResumesAnInterruptedTransfer(t *testing.T) {
 			t.Fatal("a volume that did not arrive was not noticed")
 		}
 	}
-	if n.resumed() != 1 || n.full() != 0 {
+	if n.resumedTransfers() != 1 || n.fullSyncs() != 0 {
 		t.Errorf("after the first attempt, the log is %q", n.log)
 	}
 	n.failAt = ""
-	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.resumed() != 1 || n.full() != 0 {
+	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.resumedTransfers() != 1 || n.fullSyncs() != 0 {
 		t.Fatalf("%v: %q", err, n.log)
 	}
 	for v := range n.local.volumes {
@@ -286,7 +286,7 @@ func TestInterruptedTransferRestartsIfItsSnapshotIsGone(t *testing.T) {
 		t.Fatal("a volume that did not arrive was not noticed")
 	}
 	n.failAt, n.local.volumes["tank:a"] = "", storage.Lineage{}
-	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 1 {
+	if err := n.cycle(t, "tank:a"); err != nil || n.fullSyncs() != 1 {
 		t.Fatalf("%v: %q", err, n.log)
 	}
 }
@@ -315,7 +315,7 @@ func TestBookmarkReplacesADeletedSnapshot(t *testing.T) {
 	l := n.local.volumes["tank:a"]
 	l.Marks = nil
 	n.local.volumes["tank:a"] = l
-	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 0 {
+	if err := n.cycle(t, "tank:a"); err != nil || n.fullSyncs() != 0 {
 		t.Fatalf("%v: %q", err, n.log)
 	}
 	if local, remote := n.local.volumes["tank:a"], n.remote.volumes["tank:a"]; !slices.Equal(local.Marks,
@@ -332,7 +332,7 @@ func TestVolumeWithoutACommonSnapshotIsSentInFull(t *testing.T) {
 	mark := n.local.volumes["tank:a"].Marks[0]
 	mark.ID = "of a recreated volume"
 	n.local.volumes["tank:a"] = storage.Lineage{Marks: []storage.Mark{mark}} // the same name
-	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 1 {
+	if err := n.cycle(t, "tank:a"); err != nil || n.fullSyncs() != 1 {
 		t.Fatalf("%v: %q", err, n.log)
 	}
 	if _, left := n.remote.volumes["tank:b"]; left {

@@ -55,8 +55,8 @@ func Unusable(job pveconf.Replication, s model.ReplicationState, node string, di
 	return ""
 }
 
-// ReplicaSetOf computes the data loss of a failover to a job's replicas. live is the liveness record of the guest's
-// node, either the current one or that from the time of its failure.
+// ReplicaSetOf computes the data loss of a failover to a job's replicas. live is the liveness record, by which the
+// guest's node renews its lease: either the current one or that from the time of its failure.
 func ReplicaSetOf(job pveconf.Replication, s model.ReplicationState, live model.Live, now time.Time) ReplicaSet {
 	if job.Synchronous { // a synchronous job allows no loss, so Bound is 0
 		c := ReplicaSet{Job: job, State: s}
@@ -76,9 +76,9 @@ func ReplicaSetOf(job pveconf.Replication, s model.ReplicationState, live model.
 const renewalSlack = 1500 * time.Millisecond
 
 // lossInterval returns the time from the last sync to the last lease renewal of the guest's node, by that node's boot
-// clock. If the node has rebooted since the sync, the time until its agent started is taken from the wall clock. The
-// result is at least the time for which that agent ran, even if a wall clock was wrong. A record without OnlineSeq
-// counts from the boot instead, which overstates the loss.
+// clock. If the node has rebooted since the sync, the time until its agent (the per-node daemon) started is taken from
+// the wall clock. The result is at least the time for which that agent ran, even if a wall clock was wrong. A record
+// without OnlineSeq counts from the boot instead, which overstates the loss.
 func lossInterval(s model.ReplicationState, live model.Live, now time.Time) time.Duration {
 	if s.BootID != "" && s.BootID == live.BootID {
 		//nolint:gosec // microseconds since a boot
@@ -222,8 +222,8 @@ func (k Receiver) SetAside(
 	return kept, nil
 }
 
-// Seed copies set-aside disks that have no snapshot of the last sync, so that the reversed job can compare its disks
-// with them. Failures only make that sync send more.
+// Seed copies set-aside disks that have no snapshot of the last sync, so that the job, which now replicates to this
+// node, can compare the guest's disks with the copies. Failures only make that sync send more.
 func (k Receiver) Seed(ctx context.Context, kept []model.KeptDisk, logf func(string, ...any)) {
 	for _, disk := range kept {
 		s, err := k.storageOf(disk.Of)

@@ -44,7 +44,7 @@ func TestFailoverUsesTheNewestCommonSnapshot(t *testing.T) {
 	if err := n.cycle(t, "tank:a", "tank:b"); err == nil || len(n.remote.volumes["tank:a"].Marks) != 2 {
 		t.Fatalf("the cycle was not interrupted between the disks: %v", err)
 	}
-	n.remote.failAt = "tank:b" // the agent dies when one disk is promoted
+	n.remote.failAt = "tank:b" // the node's agent crashes after it has promoted one disk
 	if _, err := n.receiver().Adopt(t.Context(), "100-0", []string{"tank:a", "tank:b"}); err == nil {
 		t.Fatal("a disk that was not promoted was not noticed")
 	}
@@ -120,7 +120,7 @@ func TestFailedNodesDisksAreSetAsideAndReplicationReverses(t *testing.T) {
 		}
 	}
 	back := n.reversed()
-	if err := back.cycle(t, disks...); err != nil || back.full() != 0 {
+	if err := back.cycle(t, disks...); err != nil || back.fullSyncs() != 0 {
 		t.Fatalf("%v: %q", err, back.log)
 	}
 	if len(n.local.volumes) != 4 {

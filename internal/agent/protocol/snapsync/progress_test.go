@@ -9,11 +9,11 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-type estimating struct{ Storage }
+type estimatingStorage struct{ Storage }
 
-func (estimating) Estimate(context.Context, string, string, string) int64 { return 5000 }
+func (estimatingStorage) Estimate(context.Context, string, string, string) int64 { return 5000 }
 
-func (estimating) SendSince(_ context.Context, _, _, _ string, w io.Writer) error {
+func (estimatingStorage) SendSince(_ context.Context, _, _, _ string, w io.Writer) error {
 	_, err := w.Write(make([]byte, 4000))
 	return err
 }
@@ -21,7 +21,7 @@ func (estimating) SendSince(_ context.Context, _, _, _ string, w io.Writer) erro
 func TestLocalCopyProgressGoesFromEstimateToActualSize(t *testing.T) {
 	var totals []int64
 	ctx := storage.WithProgress(t.Context(), func(_, total int64) { totals = append(totals, total) })
-	testutil.Must(t, sendWithProgress(ctx, estimating{}, "tank:a", "", "last", io.Discard))
+	testutil.Must(t, sendWithProgress(ctx, estimatingStorage{}, "tank:a", "", "last", io.Discard))
 	if len(totals) < 2 || totals[0] != 5000 || totals[len(totals)-1] != 4000 {
 		t.Errorf("the totals are %v, want 5000 first and 4000 last", totals)
 	}

@@ -26,7 +26,7 @@ func (k Retention) has(volume string) bool {
 	return slices.ContainsFunc(k.Volumes, func(v string) bool { return pveconf.SameVolume(v, volume) })
 }
 
-// Receiver manages the replicas on a target's storages.
+// Receiver manages the replicas on a target's storages. A volume's lineage is the list of its snapshots.
 type Receiver struct {
 	// Storages returns this node's storages that can hold replicas, by name.
 	Storages func() (map[string]Storage, error)

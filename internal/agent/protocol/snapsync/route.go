@@ -18,7 +18,8 @@ type Transfer struct {
 }
 
 // route is how a cycle updates one replica. The guest's snapshots are sent as separate incremental streams, because a
-// stream from one snapshot to another omits those in between.
+// stream from one snapshot to another omits those in between. A lineage is the list of a volume's snapshots, and a mark
+// is one of them.
 type route struct {
 	since string   // the snapshot or bookmark on the source that the first stream follows, "" for a full sync
 	via   []string // the guest snapshots to send before the cycle's own, oldest first

@@ -27,8 +27,8 @@ func (n *nodes) take(t *testing.T, names ...string) {
 	}
 }
 
-// synced runs a cycle and compares the replica's snapshots, in which "rep" is the cycle's own.
-func (n *nodes) synced(t *testing.T, full int, want string) {
+// syncAndExpect runs a cycle and checks the replica's snapshots, in which "rep" is the cycle's own.
+func (n *nodes) syncAndExpect(t *testing.T, full int, want string) {
 	t.Helper()
 	testutil.Must(t, n.cycle(t, disk))
 	var got []string
@@ -41,7 +41,7 @@ func (n *nodes) synced(t *testing.T, full int, want string) {
 		}
 		got = append(got, m.Snapshot)
 	}
-	if strings.Join(got, " ") != want || n.full() != full {
+	if strings.Join(got, " ") != want || n.fullSyncs() != full {
 		t.Errorf("the replica has %q, want %q after %d full syncs: %q", got, want, full, n.log)
 	}
 }
@@ -49,13 +49,13 @@ func (n *nodes) synced(t *testing.T, full int, want string) {
 func TestAReplicaFollowsTheGuestsSnapshots(t *testing.T) {
 	n := withSnapshots()
 	n.take(t, "s1", "hourly")
-	n.synced(t, 1, "s1 rep")
+	n.syncAndExpect(t, 1, "s1 rep")
 	n.take(t, "s2", "s3")
-	n.synced(t, 0, "s1 s2 s3 rep")
+	n.syncAndExpect(t, 0, "s1 s2 s3 rep")
 	testutil.Must(t, n.local.DeleteSnapshot(t.Context(), disk, "s1"))
 	testutil.Must(t, n.local.DeleteSnapshot(t.Context(), disk, "s2"))
 	n.take(t, "s1")
-	n.synced(t, 0, "s3 s1 rep")
+	n.syncAndExpect(t, 0, "s3 s1 rep")
 	if n.invalidated != 0 {
 		t.Error("the replica was invalidated although it always had a sync")
 	}
@@ -64,7 +64,7 @@ func TestAReplicaFollowsTheGuestsSnapshots(t *testing.T) {
 func TestAnInterruptedCycleContinuesAfterTheLastSnapshotThatArrived(t *testing.T) {
 	for _, resumable := range []bool{false, true} {
 		n := withSnapshots()
-		n.synced(t, 1, "rep")
+		n.syncAndExpect(t, 1, "rep")
 		n.take(t, "s1", "s2")
 		n.failAt, n.after, n.partial = disk, 1, resumable
 		if err := n.cycle(t, disk); err == nil {
@@ -74,13 +74,13 @@ func TestAnInterruptedCycleContinuesAfterTheLastSnapshotThatArrived(t *testing.T
 			t.Errorf("the previous sync is not usable: %v", err)
 		}
 		n.failAt = ""
-		n.synced(t, 0, "s1 s2 rep")
+		n.syncAndExpect(t, 0, "s1 s2 rep")
 	}
 }
 
 func TestATransferIsNotResumedOverAnotherProgramsSnapshot(t *testing.T) {
 	n := withSnapshots()
-	n.synced(t, 1, "rep")
+	n.syncAndExpect(t, 1, "rep")
 	n.take(t, "s1")
 	n.failAt, n.after, n.partial = disk, 1, true
 	if err := n.cycle(t, disk); err == nil {
@@ -88,15 +88,15 @@ func TestATransferIsNotResumedOverAnotherProgramsSnapshot(t *testing.T) {
 	}
 	testutil.Must(t, n.remote.Snapshot(t.Context(), disk, "hourly"))
 	n.failAt = ""
-	n.synced(t, 0, "s1 rep")
+	n.syncAndExpect(t, 0, "s1 rep")
 }
 
 func TestASyncAfterARollbackStartsFromThatSnapshot(t *testing.T) {
 	n := withSnapshots()
 	n.take(t, "s1", "s2")
-	n.synced(t, 1, "s1 s2 rep")
+	n.syncAndExpect(t, 1, "s1 s2 rep")
 	n.local.volumes[disk] = storage.Lineage{Marks: n.local.volumes[disk].Marks[:1]}
-	n.synced(t, 0, "s1 rep")
+	n.syncAndExpect(t, 0, "s1 rep")
 	if n.invalidated != 1 {
 		t.Errorf("the replica lost its last sync, and was invalidated %d times", n.invalidated)
 	}
@@ -105,12 +105,12 @@ func TestASyncAfterARollbackStartsFromThatSnapshot(t *testing.T) {
 func TestOnlyAMigrationSendsSnapshotsOlderThanTheLastSync(t *testing.T) {
 	n := newNodes() // the replica is of an earlier release
 	n.take(t, "s1")
-	n.synced(t, 1, "rep")
+	n.syncAndExpect(t, 1, "rep")
 	n.snapshots = withSnapshots().snapshots
-	n.synced(t, 0, "rep")
+	n.syncAndExpect(t, 0, "rep")
 	n.complete = true
-	n.synced(t, 1, "s1 rep")
-	n.synced(t, 0, "s1 rep")
+	n.syncAndExpect(t, 1, "s1 rep")
+	n.syncAndExpect(t, 0, "s1 rep")
 	if n.invalidated != 1 {
 		t.Errorf("the replica lost its last sync once, and was invalidated %d times", n.invalidated)
 	}
@@ -119,7 +119,7 @@ func TestOnlyAMigrationSendsSnapshotsOlderThanTheLastSync(t *testing.T) {
 func TestAMigrationRefusesASnapshotThatCannotBeReplicated(t *testing.T) {
 	n := withSnapshots()
 	n.local.volumes[disk] = storage.Lineage{Marks: []storage.Mark{{Snapshot: "s1"}}}
-	n.synced(t, 1, "rep")
+	n.syncAndExpect(t, 1, "rep")
 	n.complete = true
 	if err := n.cycle(t, disk); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("got %v", err)

@@ -1,8 +1,8 @@
 // Package addresses collects the MAC and IP addresses of all guests, for lists that are polled.
 //
-// Configured addresses come from the store cache. Each node observes the rest for its own guests, through their guest
-// agents and its neighbor table. Invariants: nothing is queried unless a client asks, and only text that parses as an
-// IP address leaves this package. Start reading at [Book.GuestAddresses].
+// Configured addresses come from the guests' configurations. Each node observes the rest for its own guests, through
+// their guest agents and its neighbor table. Invariants: nothing is queried unless a client asks, and only text that
+// parses as an IP address leaves this package. Start reading at [Book.GuestAddresses].
 package addresses
 
 import (
@@ -31,7 +31,8 @@ const (
 type BookDeps struct {
 	// Guests lists the configurations of all guests, by ID.
 	Guests func() []state.Guest
-	// Ask returns a node's [Observer.Observed]. It fails for a node that is offline.
+	// Ask requests the addresses that a node has observed; see [Observer.Observed]. It fails for a node that is
+	// offline.
 	Ask func(ctx context.Context, node string) (map[model.VMID]Observed, error)
 }
 

@@ -36,7 +36,7 @@ type Running struct {
 	state.Guest
 	// PID distinguishes one run of the guest from the next.
 	PID int
-	// Query is the result of [guest.Addresser], and may be nil.
+	// Query lists the guest's addresses; see [guest.Addresser]. It may be nil.
 	Query func(context.Context) ([]guest.Address, error)
 }
 
@@ -144,7 +144,7 @@ func (o *Observer) refresh(ctx context.Context) {
 func query(ctx context.Context, g Running) report {
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
-	all, _ := g.Query(ctx) // an agent that does not answer reports nothing
+	all, _ := g.Query(ctx) // a guest agent that does not answer reports nothing
 	macs := macsOf(g.Config)
 	var onNICs, others []string
 	for _, a := range all {

@@ -16,10 +16,11 @@ import (
 // A cluster can have thousands of guests, so the list is cached per node, and only the rows of nodes with changes are
 // rebuilt.
 
-// nodeFiles holds the rows derived from the configurations of one node's guests. It is immutable.
+// nodeFiles holds the list rows derived from the configurations of one node's guests. It is immutable.
 type nodeFiles struct {
 	node string
-	// count is the number of files, and maxRevision their highest revision. If both are unchanged, so are all files.
+	// count is the number of configuration files, and maxRevision their highest revision. If both are unchanged, so are
+	// all files.
 	count       int
 	maxRevision int64
 	rows        []model.Guest // by id
@@ -79,7 +80,7 @@ func (v *Inventory) rows(ctx context.Context, statuses map[string]*nodeGuests, r
 	return out
 }
 
-// haState is what was requested for an HA resource, and its state according to the manager.
+// haState is what was requested for an HA resource, and its state according to the HA manager.
 type haState struct{ requested, status string }
 
 func (v *Inventory) haStates() map[model.VMID]haState {

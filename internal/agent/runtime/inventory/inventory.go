@@ -239,5 +239,6 @@ func (v *Inventory) Console(ctx context.Context, id model.VMID, port string) (io
 			"guest %s is stopped and has no console; start it with `%s start %[1]s`",
 			id, v.Files.Kind(id).Command())
 	}
-	return qemu.Console(ctx, v.Paths.QEMURun(), id, port) // a QEMU that could not be adopted still has its consoles
+	// a QEMU to which the node could not reattach still has its consoles
+	return qemu.Console(ctx, v.Paths.QEMURun(), id, port)
 }

@@ -25,8 +25,9 @@ func (v *Inventory) NextID(ctx context.Context) (model.VMID, error) {
 	}
 	lower, upper, _ := state.DatacenterIn(snap).IDRange() // the default range, if it is invalid
 	for id := lower; id < upper; id++ {
-		// Many IDs share one model.DeletedKey, and earlier releases did not record which of them was deleted. Those
-		// releases suggested the lowest free ID, so only the lowest ID of such a key is assumed to have been used.
+		// Many IDs share one model.DeletedKey, the store key that records destroyed guests, and earlier releases did
+		// not record which of them was deleted. Those releases suggested the lowest free ID, so only the lowest ID of
+		// such a key is assumed to have been used.
 		listed, unnamed := deletionRecorded(snap, id)
 		if !taken[id] && !listed && (!unnamed || id >= lower+model.DeletedKeys) {
 			return id, nil

@@ -14,7 +14,8 @@ import (
 )
 
 // This file finds the guest IDs that exist only in volumes and backups: those of another cluster, and those missing
-// from a restored configuration. Each node records them in the store, because other nodes cannot see its storages.
+// from a restored configuration. Each node records them in the store (the cluster's etcd), because other nodes cannot
+// see its storages.
 
 const (
 	// scanLifetime is how long a scan's result is reused for ID requests, and the interval of the check for new

@@ -191,7 +191,8 @@ func (s *Service) addMount(ctx context.Context, c *Container, m lxc.Mount, conf 
 			return err
 		}
 	}
-	// an HA-managed container's storages must be registered with the guard before it writes to them
+	// an HA-managed container's storages must be registered with the guard (the node's self-fencing daemon) before it
+	// writes to them
 	if !m.Bind() && s.Protector.Guards(id) {
 		if err := s.Protector.Protect(ctx, id, conf, set, s.Protector.Term()); err != nil {
 			return err

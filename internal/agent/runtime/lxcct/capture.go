@@ -216,8 +216,8 @@ func (s *session) end(ctx context.Context, stored bool) error {
 	return s.Release(ctx, s.ID)
 }
 
-// Release implements capture.Capturer. After a crash of the agent, the mounts of a file tree are already gone, and the
-// restarted agent has thawed the container when it adopted it.
+// Release implements capture.Capturer. After a crash of the agent (the per-node daemon), the mounts of a file tree are
+// already gone, and the restarted agent has thawed the container when it reattached to it.
 func (c Capturer) Release(ctx context.Context, id model.VMID) error {
 	if err := c.Disks.Processes.Unknown(id); err != nil {
 		return err

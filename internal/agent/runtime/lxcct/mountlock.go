@@ -19,8 +19,8 @@ func (v *Volumes) mountLocks() journal.Journal[string] {
 	return journal.Journal[string]{Dir: v.Containers.Runtime.Paths.MountLocks()}
 }
 
-// RecoverMounts detaches and unlocks the containers that were mounted when the agent or the node died. It waits for
-// a quorum if there are any.
+// RecoverMounts detaches and unlocks the containers that were mounted when the agent (the per-node daemon) or the node
+// died. It waits for a quorum if there are any.
 func (v *Volumes) RecoverMounts(ctx context.Context, log *slog.Logger) {
 	v.mountLocks().ReplayExisting(ctx, journal.Policy{
 		Interval: time.Second, Log: log, Warning: "cannot clean up after an interrupted mount; run `sauh ct unmount`",

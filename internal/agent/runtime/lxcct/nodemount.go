@@ -150,14 +150,15 @@ func (v *Volumes) Unmount(ctx context.Context, id model.VMID) (string, error) {
 	}
 	select {
 	case err := <-result:
-		// marked so that the API does not wait for the container's lock and retry, which would not help
+		// marked as a failure after a change, so that the API does not wait for the container's lock and retry, which would not
+		// help
 		return m.upid, api.Applied(err)
 	case <-ctx.Done():
 		return "", ctx.Err()
 	}
 }
 
-// removeStaleMount cleans up after a mount whose agent was killed.
+// removeStaleMount cleans up after a mount during which the agent (the per-node daemon) was killed.
 func (v *Volumes) removeStaleMount(ctx context.Context, id model.VMID) (string, error) {
 	running, err := v.Containers.find(id)
 	if err != nil {

@@ -45,7 +45,7 @@ func specOf(id model.VMID, conf *pveconf.Guest, runDir string) (s lxc.Spec, err 
 		mount := lxc.Mount{
 			Key: m.Key, Volume: m.Volume, Path: m.Path, ReadOnly: m.ReadOnly,
 			Options: append([]string(nil), m.Options...),
-			// pveconf.Unmet names the cases in which these have no effect.
+			// pveconf.Unmet warns of the cases in which these options have no effect.
 			IDs: m.IDs, KeepAttrs: m.KeepAttrs && !m.ReadOnly,
 			Quota: m.Quota && !m.ReadOnly && !m.Bind() && s.IDMap == nil,
 		}

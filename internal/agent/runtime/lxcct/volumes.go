@@ -28,9 +28,10 @@ type VolumesDeps struct {
 	Storages   *storages.Service
 	Tasks      guest.Tasks
 	Editor     state.GuestEditor
-	// Ended is closed when the node leaves its cluster or the agent stops.
+	// Ended is closed when the node leaves its cluster or the agent (the per-node daemon) stops.
 	Ended <-chan struct{}
-	// WithDisks is lifecycle.Starter.WithDisks.
+	// WithDisks lets a function write to a stopped container's volumes under the conditions of a start; see
+	// lifecycle.Starter.WithDisks.
 	WithDisks func(context.Context, model.VMID, guest.Logf, func(guest.Ownership, sys.Cgroup) error) error
 }
 

@@ -29,30 +29,30 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// meter samples the node every ten seconds of a fake clock.
-type meter struct {
+// fixture samples the node every ten seconds of a fake clock.
+type fixture struct {
 	*agenttest.Node
 	now  time.Time
 	boot time.Duration
 }
 
-func newMeter(n *agenttest.Node) *meter {
-	return &meter{n, time.Now().Truncate(10 * time.Second), time.Hour}
+func newFixture(n *agenttest.Node) *fixture {
+	return &fixture{n, time.Now().Truncate(10 * time.Second), time.Hour}
 }
 
-func (m *meter) sample() {
+func (m *fixture) sample() {
 	m.Member.Metrics.SampleAll(m.T.Context(), m.now, m.boot)
 	m.now, m.boot = m.now.Add(10*time.Second), m.boot+10*time.Second
 }
 
 // last is the latest step of a history.
-func (m *meter) last(name string) map[string]float64 {
+func (m *fixture) last(name string) map[string]float64 {
 	rows := m.Member.Metrics.History.Rows(m.now, name, rrd.Frames()["minute"], false)
 	return rows[len(rows)-1].Values
 }
 
 // frozenGuest adds a guest that is reported as frozen and whose cgroup is a plain directory.
-func (m *meter) frozenGuest(id model.VMID) (spend func(time.Duration)) {
+func (m *fixture) frozenGuest(id model.VMID) (spend func(time.Duration)) {
 	dir := m.Paths.CgroupOf(id.String())
 	testutil.Must(m.T, os.MkdirAll(dir, 0o700))
 	testutil.Must(m.T, os.WriteFile(filepath.Join(dir, "cgroup.events"), []byte("populated 1\nfrozen 1\n"), 0o600))
@@ -65,7 +65,7 @@ func (m *meter) frozenGuest(id model.VMID) (spend func(time.Duration)) {
 }
 
 func TestGuestCPUUsageIsFractionOfElapsedTime(t *testing.T) {
-	m := newMeter(agenttest.NewNode(t))
+	m := newFixture(agenttest.NewNode(t))
 	m.Put(model.GuestConfigKey("n1", 100), "name: web\n")
 	spend := m.frozenGuest(100)
 	for _, step := range []struct {
@@ -91,7 +91,7 @@ func TestGuestCPUUsageIsFractionOfElapsedTime(t *testing.T) {
 }
 
 func TestWhileAGuestIsOffItsHistoryHasAGap(t *testing.T) {
-	m := newMeter(agenttest.NewNode(t))
+	m := newFixture(agenttest.NewNode(t))
 	m.Put(model.GuestConfigKey("n1", 100), "name: web\nvirtio0: nas:100/vm-100-disk-0.raw,size=2G\n")
 	m.sample()
 	if got := m.last("qemu/100"); got != nil {
@@ -110,7 +110,7 @@ func TestWhileAGuestIsOffItsHistoryHasAGap(t *testing.T) {
 }
 
 func TestNodeMetricsAreSampled(t *testing.T) {
-	m := newMeter(agenttest.NewNode(t))
+	m := newFixture(agenttest.NewNode(t))
 	m.sample()
 	m.sample()
 	got := m.last(metrics.NodeHistory)
@@ -134,7 +134,7 @@ func TestNodeMetricsAreSampled(t *testing.T) {
 }
 
 func TestStorageIsSampledWhileReachable(t *testing.T) {
-	m := newMeter(agenttest.NewNode(t))
+	m := newFixture(agenttest.NewNode(t))
 	dir := m.Storage("nas", "")
 	m.Put(state.StorageCfgKey, m.Get(state.StorageCfgKey)+"dir: gone\n\tpath "+t.TempDir()+"/gone\n\tcontent images\n")
 	m.Member.Metrics.QueryStorages(t.Context())
@@ -152,7 +152,7 @@ func TestStorageIsSampledWhileReachable(t *testing.T) {
 }
 
 func TestReusedIDHasNoHistory(t *testing.T) {
-	m := newMeter(agenttest.NewNode(t))
+	m := newFixture(agenttest.NewNode(t))
 	m.Storage("nas", "")
 	m.Put(model.GuestConfigKey("n1", 100), "name: web\n")
 	m.Member.Metrics.History.Add(m.now, "qemu/100", map[string]float64{"cpu": 1})
@@ -169,7 +169,7 @@ func TestReusedIDHasNoHistory(t *testing.T) {
 	}
 }
 
-func (m *meter) metrics() string {
+func (m *fixture) metrics() string {
 	m.T.Helper()
 	w := httptest.NewRecorder()
 	m.Member.Metrics.Metrics().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
@@ -180,7 +180,7 @@ func (m *meter) metrics() string {
 }
 
 func TestPrometheusGetsTheSynchronousJobsOfThisNode(t *testing.T) {
-	m := newMeter(agenttest.NewNode(t))
+	m := newFixture(agenttest.NewNode(t))
 	jobs := "local: 104-0\n\ttarget n2\n\n"
 	m.Put(model.GuestConfigKey("n1", 104), "name: scheduled\n")
 	for id, node := range map[model.VMID]string{100: "n1", 101: "n1", 102: "n1", 103: "n3"} {
@@ -211,7 +211,7 @@ func TestPrometheusGetsTheSynchronousJobsOfThisNode(t *testing.T) {
 }
 
 func TestPrometheusGetsLatestSamples(t *testing.T) {
-	m := newMeter(agenttest.NewNode(t))
+	m := newFixture(agenttest.NewNode(t))
 	m.Storage("nas", "")
 	m.Put(model.GuestConfigKey("n1", 100), "name: web\n")
 	m.Put(model.GuestConfigKey("n1", 101), "name: off\n")
@@ -252,7 +252,7 @@ func TestAGuestsDisksAreMeasured(t *testing.T) {
 	n.Storage("nas", "\tshared 1\n")
 	p := n.BootVM("memory: 16\nkvm: 0\n")
 	testutil.Must(t, n.Set("", "", "virtio1", "nas:0.25"))
-	m := newMeter(n)
+	m := newFixture(n)
 	m.sample()
 	m.sample()
 	got := m.last("qemu/100")

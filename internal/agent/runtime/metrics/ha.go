@@ -24,7 +24,8 @@ func (m *Collector) haStatus() api.HAStatus {
 	m.ha.mu.Lock()
 	defer m.ha.mu.Unlock()
 	if time.Since(m.ha.at) >= sampleInterval {
-		m.ha.status, _ = m.HAStatus(context.Background()) // it reads only the store cache; doctor reports an error
+		// it reads only the store cache; `sauh doctor` reports an error
+		m.ha.status, _ = m.HAStatus(context.Background())
 		m.ha.at = time.Now()
 	}
 	return m.ha.status

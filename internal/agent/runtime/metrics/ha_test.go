@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func (m *meter) haMetrics() (lines []string) {
+func (m *fixture) haMetrics() (lines []string) {
 	for line := range strings.Lines(m.metrics()) {
 		if rest, ok := strings.CutPrefix(strings.TrimSpace(line), "sauh_ha_"); ok {
 			lines = append(lines, rest)
@@ -27,7 +27,7 @@ func TestHAVerdictMetricIsExportedByExactlyOneNode(t *testing.T) {
 	for manager, ofOfflineNodes := range map[string][]string{
 		"n1": {`verdict{verdict="down",vmid="104"} 1`}, "n2": nil,
 	} {
-		m := newMeter(agenttest.NewAPINode(t, 100, 101, 102))
+		m := newFixture(agenttest.NewAPINode(t, 100, 101, 102))
 		m.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: m.Agent.BootID, Epoch: 1, Seq: 2})))
 		m.Put(model.LivePrefix+"n4", `{"boot_id":"b-n4","epoch":2,"fenced":true}`)
 		m.Put(model.NodePrefix+"n4", string(state.MustJSON(model.Node{Name: "n4", ID: 4})))
@@ -50,7 +50,7 @@ func TestHAVerdictMetricIsExportedByExactlyOneNode(t *testing.T) {
 }
 
 func TestScrapesShareOneEvaluationOfTheVerdict(t *testing.T) {
-	m, calls := newMeter(agenttest.NewAPINode(t)), 0
+	m, calls := newFixture(agenttest.NewAPINode(t)), 0
 	m.Member.Metrics.HAStatus = func(context.Context) (api.HAStatus, error) {
 		calls++
 		p := &api.HAProtection{VMID: 100, Node: "n1", Verdict: api.HAProtected, LossSeconds: 42}

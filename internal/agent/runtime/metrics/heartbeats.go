@@ -2,7 +2,7 @@ package metrics
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// collectHeartbeats reports the heartbeats' counters, and the state of each network in use.
+// collectHeartbeats reports the counters of the heartbeats between nodes, and the state of each network in use.
 func (m *Collector) collectHeartbeats(out chan<- prometheus.Metric) {
 	send := func(name, help string, kind prometheus.ValueType, v uint64, labels prometheus.Labels) {
 		desc := prometheus.NewDesc("sauh_heartbeat_"+name, help, nil, labels)

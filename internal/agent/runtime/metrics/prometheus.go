@@ -50,8 +50,8 @@ func metricsOf(kind string) (labels []string, all []metric) {
 	}
 }
 
-// Metrics implements api.Measurements. It serves the latest samples and the process's own metrics, including the
-// store's.
+// Metrics implements api.Measurements. It serves the latest samples and the process's own metrics, including those of
+// the embedded etcd.
 func (m *Collector) Metrics() http.Handler {
 	own := prometheus.NewRegistry()
 	own.MustRegister(m)
@@ -74,7 +74,7 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 		[]string{m.Version})
 	send("sauh_cluster_quorate", "Whether this node has quorum, which is required for changes.", prometheus.GaugeValue,
 		boolValue[m.Quorate()], nil, nil)
-	jobs, _ := m.BackupJobs() // doctor reports a file that cannot be read
+	jobs, _ := m.BackupJobs() // `sauh doctor` reports a file that cannot be read
 	for _, j := range jobs {
 		if j.Enabled {
 			send("sauh_backup_job_last_success_timestamp_seconds",

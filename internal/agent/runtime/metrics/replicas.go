@@ -10,10 +10,11 @@ import (
 	"sauh.dev/sauh/internal/core/replica"
 )
 
-// collectReplicas reports the enabled synchronous jobs of this node's guests.
+// collectReplicas reports the enabled synchronous replication jobs of this node's guests.
 func (m *Collector) collectReplicas(out chan<- prometheus.Metric) {
 	snap, boolValue := m.Files.Cache.Snapshot(), map[bool]float64{true: 1}
-	jobs, _ := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications) // doctor reports the error
+	// `sauh doctor` reports the error
+	jobs, _ := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
 	for _, job := range jobs.Value {
 		_, own := state.GuestOn(snap, m.Files.Node, job.Guest)
 		if !own || !job.Synchronous || job.Disable || job.Remove != "" {

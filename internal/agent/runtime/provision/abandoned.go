@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// maxRecordAge is the age after which the volumes of an interrupted task are no longer deleted, because an
-// administrator may have found them and written to them.
+// maxRecordAge is the age after which the new ("abandoned") volumes of an interrupted task are no longer deleted,
+// because an administrator may have found them and written to them.
 const maxRecordAge = 24 * time.Hour
 
 // recoverNewVolumes calls deleteAbandoned for a guest on which no task is running.
@@ -55,8 +55,8 @@ func (c *Creator) isCurrent(rec *newVolumesRecord) bool {
 
 // deleteAbandoned deletes the volumes of a volumeBatch that did not end cleanly, and its record. It skips the volumes
 // for which planned returns true. If the guest has been created or changed since, or the record is too old or from
-// before a cluster recovery, it keeps all volumes, because they may hold data by now. The caller holds the guest's
-// lock.
+// before a recovery of the cluster from a lost quorum, it keeps all volumes, because they may hold data by now. The
+// caller holds the guest's lock.
 func (c *Creator) deleteAbandoned(ctx context.Context, id model.VMID, planned func(volume string) bool) error {
 	rec, _, err := c.newVolumes().Of(id).Get()
 	if rec == nil {

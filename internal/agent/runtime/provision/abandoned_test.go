@@ -17,8 +17,9 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// abandoned is a node whose transaction for two new volumes of guest 100 got no answer and is not committed.
-type abandoned struct {
+// abandonedFixture is a node with two abandoned volumes of guest 100: the transaction that would add them to its
+// configuration got no response and is not committed.
+type abandonedFixture struct {
 	*agenttest.Node
 	dir    string
 	txn    store.Txn
@@ -26,17 +27,17 @@ type abandoned struct {
 }
 
 // eachAbandoned runs test for a new guest and for new disks of a guest.
-func eachAbandoned(t *testing.T, test func(*testing.T, *abandoned)) {
+func eachAbandoned(t *testing.T, test func(*testing.T, *abandonedFixture)) {
 	t.Helper()
 	t.Run("new guest", func(t *testing.T) { test(t, abandon(t, true)) })
 	t.Run("new disks", func(t *testing.T) { test(t, abandon(t, false)) })
 }
 
-func abandon(t *testing.T, newGuest bool) *abandoned {
+func abandon(t *testing.T, newGuest bool) *abandonedFixture {
 	t.Helper()
-	a := &abandoned{Node: agenttest.NewNode(t)}
+	a := &abandonedFixture{Node: agenttest.NewNode(t)}
 	a.dir = a.Storage("nas", "")
-	a.Allocate("nas", 100) // a user's, which no guest has
+	a.Allocate("nas", 100) // a user's volume, which belongs to no guest's configuration
 	if !newGuest {
 		testutil.Must(t, a.Create(100, "virtio0", "nas:1"))
 	}
@@ -55,11 +56,11 @@ func abandon(t *testing.T, newGuest bool) *abandoned {
 	return a
 }
 
-func (a *abandoned) recover() error {
+func (a *abandonedFixture) recover() error {
 	return a.Member.Provisioner.RecoverNewVolumes(a.T.Context(), 100)
 }
 
-func (a *abandoned) wantRecovered(more int) {
+func (a *abandonedFixture) wantRecovered(more int) {
 	a.T.Helper()
 	testutil.Must(a.T, a.recover())
 	got := a.Volumes("nas")
@@ -70,7 +71,7 @@ func (a *abandoned) wantRecovered(more int) {
 	wantNoRecord(a.Node)
 }
 
-func (a *abandoned) editRecord(pattern, replacement string) {
+func (a *abandonedFixture) editRecord(pattern, replacement string) {
 	a.T.Helper()
 	path := filepath.Join(a.Paths.NewVolumes(), "100")
 	record, err := os.ReadFile(path)
@@ -87,7 +88,7 @@ func wantNoRecord(n *agenttest.Node) {
 }
 
 func TestAbandonedVolumesAreDeletedAndCannotBeCommittedLater(t *testing.T) {
-	eachAbandoned(t, func(t *testing.T, a *abandoned) {
+	eachAbandoned(t, func(t *testing.T, a *abandonedFixture) {
 		part := filepath.Join(a.dir, "images", "100", dir.PartPrefix+"1")
 		testutil.Must(t, os.WriteFile(part, nil, 0o600))
 		a.wantRecovered(0)
@@ -101,7 +102,7 @@ func TestAbandonedVolumesAreDeletedAndCannotBeCommittedLater(t *testing.T) {
 }
 
 func TestVolumesThatWereCommittedLateAreKept(t *testing.T) {
-	eachAbandoned(t, func(t *testing.T, a *abandoned) {
+	eachAbandoned(t, func(t *testing.T, a *abandonedFixture) {
 		_, err := a.Store.Txn(t.Context(), a.txn)
 		testutil.Must(t, err)
 		a.wantRecovered(2)
@@ -109,7 +110,7 @@ func TestVolumesThatWereCommittedLateAreKept(t *testing.T) {
 }
 
 func TestAbandonedVolumesAreKeptIfTheGuestIsOnAnotherNode(t *testing.T) {
-	eachAbandoned(t, func(_ *testing.T, a *abandoned) {
+	eachAbandoned(t, func(_ *testing.T, a *abandonedFixture) {
 		a.Put(model.GuestConfigKey("n2", 100), "memory: 32\n")
 		a.Put(model.VMIDPrefix+"100", string(model.VM.VMIDRecord("n2")))
 		if key := model.GuestConfigKey("n1", 100); a.Get(key) != "" {
@@ -139,7 +140,7 @@ func TestAnAbandonedVolumeIsKeptIfANewTaskUsesIt(t *testing.T) {
 }
 
 func TestAbandonedVolumesAreKeptAfterARecoveryOfTheStore(t *testing.T) {
-	eachAbandoned(t, func(_ *testing.T, a *abandoned) {
+	eachAbandoned(t, func(_ *testing.T, a *abandonedFixture) {
 		a.Put(generation.Key, `{"number":1}`)
 		a.wantRecovered(2)
 	})
@@ -216,7 +217,7 @@ func TestTheIncompleteImageOfALaterCreationIsKept(t *testing.T) {
 }
 
 func TestAbandonedVolumesWaitForTheirStorage(t *testing.T) {
-	eachAbandoned(t, func(t *testing.T, a *abandoned) {
+	eachAbandoned(t, func(t *testing.T, a *abandonedFixture) {
 		testutil.Must(t, os.Rename(a.dir, a.dir+".away"))
 		if err := a.recover(); !errors.Is(err, model.ErrUnavailable) {
 			t.Errorf("got %v without the storage", err)
@@ -243,7 +244,7 @@ func TestARepeatedCreationDeletesAbandonedVolumesFirst(t *testing.T) {
 }
 
 func TestAVolumeThatAFailedCreationCannotDeleteIsDeletedLater(t *testing.T) {
-	a := &abandoned{Node: agenttest.NewNode(t)}
+	a := &abandonedFixture{Node: agenttest.NewNode(t)}
 	a.dir = a.Storage("nas", "")
 	a.Store.OnTxn(func(store.Txn) error { return errors.Join(errors.New("refused"), os.Rename(a.dir, a.dir+".away")) })
 	if a.Create(100, "scsi0", "nas:1") == nil {

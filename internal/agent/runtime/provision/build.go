@@ -63,8 +63,8 @@ func (o *Provisioner) planBuild(ctx context.Context, r api.CreateGuestRequest, h
 	return plan, err
 }
 
-// Build is Create within the caller's task, except that it removes the guest again if a later step fails. undo removes
-// the guest and the volumes that Build has created, and nothing else.
+// Build is like Create, but runs within the caller's task, and removes the guest again if a later step fails. undo
+// removes the guest and the volumes that Build has created, and nothing else.
 func (o *Provisioner) Build(
 	ctx context.Context, b Blueprint, t *task.Task,
 ) (undo func(context.Context) error, err error) {
@@ -235,7 +235,7 @@ func (g *newGuest) personalize(b Blueprint) fillFunc {
 	}
 }
 
-// finishClone is finishNew for a container whose only volume is a linked clone.
+// finishClone is like finishNew, for a container whose only volume is a linked clone.
 func (c *Creator) finishClone(ctx context.Context, plan *newGuest, root lxc.TreeVolume, logf guest.Logf) error {
 	if v := plan.volumes[0]; v.alloc.Size > v.baseSize {
 		if err := lxc.Grow(ctx, c.RunDir, root.Image); err != nil {

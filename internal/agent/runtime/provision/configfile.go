@@ -33,7 +33,8 @@ type FileWriterDeps struct {
 	Storages  *storages.Service
 }
 
-// FileWriter applies writes to the configuration files of this node's guests.
+// FileWriter applies writes to the configuration files of this node's guests, which users make through the
+// configuration mount (Sauh's equivalent of /etc/pve).
 type FileWriter struct{ FileWriterDeps }
 
 // NewFileWriter returns a new [FileWriter]. It starts nothing.

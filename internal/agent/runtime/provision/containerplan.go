@@ -95,7 +95,7 @@ func (containerPlanner) applyLive(
 	return nil, x.applyToContainer(ctx, id, editedKeys(e))
 }
 
-// planContainerEdit is planContainerKeys for a container that exists.
+// planContainerEdit is like planContainerKeys, for a container that exists.
 func (c *Creator) planContainerEdit(
 	ctx context.Context, id model.VMID, old *pveconf.Guest, e api.GuestEdit,
 ) ([]newVolume, error) {

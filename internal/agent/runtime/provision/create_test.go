@@ -629,7 +629,7 @@ func TestDestroyDeletesOnlyOwnVolumes(t *testing.T) {
 	testutil.Must(t, n.Create(100)) // the id is free again
 }
 
-// The accelerator is known only some seconds after an agent's start, and QEMU may not be installed at all.
+// The accelerator is known only some seconds after the node's daemon has started, and QEMU may not be installed at all.
 func TestGuestIsPlannedBeforeQEMUIsReady(t *testing.T) {
 	for version, want := range map[string]string{"10.0.13": "creation-qemu=10.0.13,ctime=", "": "ctime="} {
 		c := provision.NewCreator(provision.CreatorDeps{

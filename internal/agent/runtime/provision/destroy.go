@@ -58,7 +58,7 @@ func (c *Creator) checkDestroyable(
 			return o, nil, model.Errorf(model.ErrBusy,
 				"volume %s of guest %s is also in use as %s; detach it there first", volume, id, user)
 		}
-		if running { // a running guest holds its own volumes open; forget checks them again after the stop
+		if running { // a running guest holds its own volumes open; Creator.forget checks them again after the stop
 			continue
 		}
 		if err := c.checkUnused(ctx, volume); errors.Is(err, storage.ErrInUse) {

@@ -16,7 +16,8 @@ import (
 )
 
 // destroyRecord is the journal entry that shows that this node has begun to destroy a guest. The "destroyed" lock in
-// the configuration is not enough: a user can set it, and an import or a restored store can bring it back.
+// the configuration is not enough: a user can set it, and an import or a restored cluster configuration can bring it
+// back.
 type destroyRecord struct {
 	// Digest is the digest of the configuration after the lock was set.
 	Digest       string `json:"digest"`

@@ -66,8 +66,9 @@ func (g *Importer) ImportGuest(ctx context.Context, id model.VMID, file []byte) 
 	return g.commit(ctx, id, p.conf, p.conf.Bytes())
 }
 
-// importPlan is the configuration that a guest would get, and the report on it. Each change to the configuration is
-// named in the report.
+// importPlan is the configuration that a guest would get, and the report on it, which lists problems that prevent the
+// import, losses (settings that are dropped or have no effect) and notes. Each change to the configuration is named in
+// the report.
 type importPlan struct {
 	api.ImportCheck
 	*Importer

@@ -50,7 +50,7 @@ func (n importNode) image(name, format string, snapshots ...string) string {
 	return path
 }
 
-// report has one line for each finding.
+// report returns the import's report, with one line for each finding.
 func (n importNode) report(id model.VMID, file string) string {
 	n.t.Helper()
 	check, err := n.Member.Backend.Import.CheckImport(n.t.Context(), id, []byte(file))
@@ -68,8 +68,8 @@ func (n importNode) report(id model.VMID, file string) string {
 	return b.String()
 }
 
-// imports checks the report on a guest, and the configuration that it gets.
-func (n importNode) imports(id model.VMID, file, report, stored string) {
+// wantImport checks the report on a guest, and the configuration that it gets.
+func (n importNode) wantImport(id model.VMID, file, report, stored string) {
 	n.t.Helper()
 	if diff := cmp.Diff(report, n.report(id, file)); diff != "" {
 		n.t.Errorf("report (-want +got):\n%s", diff)
@@ -108,7 +108,7 @@ snaptime: 1700000000
 	n.write("template/iso/Setup Disc (1).ISO", "CD001", 0o644)
 	n.write("snippets/web (new).yaml", "#cloud-config\n", 0o600)
 	n.write("snippets/my hook.sh", "#!/bin/sh\ntouch \"$0.ran\"\n", 0o700)
-	n.imports(200, file, "", file)
+	n.wantImport(200, file, "", file)
 	for _, name := range []string{"snippets/my hook.sh.ran", "images/200/vm-200-cloudinit.raw"} {
 		if _, err := os.Stat(filepath.Join(n.dir, name)); err == nil {
 			t.Errorf("the import has created %s", name)
@@ -122,7 +122,7 @@ snaptime: 1700000000
 	if got := n.report(201, "scsi0: nas:200/vm-200-disk-0.qcow2\n"); got != "problem: scsi0: "+taken+"\n" {
 		t.Errorf("a volume that is taken: %s", got)
 	}
-	n.imports(201, "cpu: kvm64\nunused0: nas:200/vm-200-disk-0.qcow2\n", "without: unused0 ("+taken+")\n",
+	n.wantImport(201, "cpu: kvm64\nunused0: nas:200/vm-200-disk-0.qcow2\n", "without: unused0 ("+taken+")\n",
 		"cpu: kvm64\n")
 }
 
@@ -197,7 +197,7 @@ func TestImportReportsAndRemovesUnsupportedSettings(t *testing.T) {
 	n.image("vm-200-disk-0.qcow2", "qcow2", "first", "third")
 	n.image("vm-200-disk-1.raw", "raw")
 	n.image("vm-200-state-third.raw", "raw")
-	n.imports(200, `hostpci0: 0000:01:00.0
+	n.wantImport(200, `hostpci0: 0000:01:00.0
 lock: suspended
 memory: 64
 parent: third
@@ -256,7 +256,7 @@ scsi0: nas:200/vm-200-disk-0.qcow2,size=8M
 }
 
 func TestWindowsKeepsItsMachineVersionAfterPendingChangesAndRollbacks(t *testing.T) {
-	newImportNode(t).imports(200,
+	newImportNode(t).wantImport(200,
 		"cpu: max\nostype: win10\n\n[PENDING]\nmachine: q35\n\n[s1]\ncpu: max\nostype: win10\n",
 		"note: machine: pinned to pc-i440fx-5.1, which Proxmox VE uses for this Windows guest\n",
 		"cpu: max\nostype: win10\nmachine: pc-i440fx-5.1\n\n[PENDING]\nmachine: pc-q35-5.1\n\n"+
@@ -286,7 +286,7 @@ func TestATemplateIsImportedAlthoughItsClonesCannotStartHere(t *testing.T) {
 	n.image("base-200-disk-0.raw", "raw")
 	const file = "cpu: max\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr77\nscsi0: nas:200/base-200-disk-0.raw\n" +
 		"template: 1\n"
-	n.imports(200, file, "note: clones cannot start on this node: net0: bridge 'vmbr77' does not exist on node n1\n",
+	n.wantImport(200, file, "note: clones cannot start on this node: net0: bridge 'vmbr77' does not exist on node n1\n",
 		file)
 }
 

@@ -116,7 +116,7 @@ func (p *importPlan) checkContainer() {
 	}
 }
 
-// addContainerMAC is addMAC for a container.
+// addContainerMAC is like addMAC, for a container.
 func addContainerMAC(d pveconf.Datacenter, key, value string) (string, error) {
 	n, err := pveconf.ParseContainerNIC(key, value)
 	if err != nil || n.MAC != "" {

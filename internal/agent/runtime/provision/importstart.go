@@ -21,7 +21,8 @@ import (
 func (p *importPlan) pinHardware(ctx context.Context) {
 	if arch, set := p.conf.Get("arch"); set && arch != "x86_64" {
 		p.refuse("arch: %s guests are not supported; Sauh runs only x86_64 guests", arch)
-		p.Losses = nil // a list of lost settings would suggest that the guest can run
+		// drop the lost settings from the report, because listing them would suggest that the guest can run
+		p.Losses = nil
 	}
 	p.refuseOnError(p.pinDefaults(ctx, p.conf, true))
 	for _, n := range p.conf.Nets() {

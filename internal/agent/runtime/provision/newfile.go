@@ -13,8 +13,9 @@ import (
 	"sauh.dev/sauh/internal/core/textfile"
 )
 
-// addFile creates a guest from a file that was written to the configuration mount. Unlike an import, it cannot report
-// changes to the user, so it keeps every setting, and it accepts a guest that needs more work before it can start.
+// addFile creates a guest from a file that was written to the configuration mount, Sauh's equivalent of /etc/pve.
+// Unlike an import, it cannot report changes to the user, so it keeps every setting, and it accepts a guest that needs
+// more work before it can start.
 func (g *Importer) addFile(ctx context.Context, kind model.GuestKind, id model.VMID, file []byte) error {
 	unlock, err := g.Locks.TryLock(id, "import")
 	if err != nil {

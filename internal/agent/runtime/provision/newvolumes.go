@@ -22,8 +22,8 @@ type newVolumesRecord struct {
 	Volumes  []string `json:"volumes,omitempty"`
 	// Identities distinguish the volumes from later ones with the same names. A volume without one is never deleted.
 	Identities map[string]string `json:"identities,omitempty"`
-	// Generation changes when the cluster is recovered or restored. The store may then lack a transaction that was
-	// committed.
+	// Generation changes when the cluster is restored or is recovered from a loss of quorum. The store (etcd) may then
+	// lack a transaction that was committed.
 	Generation string `json:"generation"`
 	// CommitBlocked means that the transaction can no longer be committed. Its JSON name is "fenced".
 	CommitBlocked bool `json:"fenced,omitempty"`

@@ -59,7 +59,8 @@ type importRules interface {
 	checkContent(ctx context.Context, p *importPlan, r pveimport.Reference, src storage.Source) error
 	// dryRun runs the checks of a start on next, which it may change.
 	dryRun(ctx context.Context, p *importPlan, next *pveconf.Guest) error
-	// checkFile refuses a file that was written to the configuration mount. It may change next.
+	// checkFile refuses a file that was written to the configuration mount, Sauh's equivalent of /etc/pve. It may
+	// change next.
 	checkFile(ctx context.Context, g *Importer, id model.VMID, next *pveconf.Guest, set storages.Set) error
 	// completeFile adds to such a file the values that creating the guest would have generated. conf is the parsed
 	// file.

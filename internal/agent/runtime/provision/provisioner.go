@@ -22,9 +22,9 @@ type ProvisionerDeps struct {
 	Tasks   guest.Tasks
 	Creator *Creator
 	Starter *lifecycle.Starter
-	// Protect adds an HA resource.
+	// AddHAResource adds an HA resource.
 	Protect func(ctx context.Context, r api.HAResource) error
-	// Unprotect removes an HA resource.
+	// RemoveHAResource removes an HA resource.
 	Unprotect func(ctx context.Context, sid string, purge bool) error
 	// RemoveReplication removes the guest's replication jobs if purge is set, and otherwise fails if there are any.
 	RemoveReplication func(ctx context.Context, id model.VMID, purge bool) error

@@ -8,8 +8,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// recoverInterval is how often the journals are checked, and maxRecoverPause the longest delay before a failed recovery
-// is retried.
+// recoverInterval is how often the journals of unfinished tasks are checked, and maxRecoverPause the longest delay
+// before a failed recovery is retried.
 const (
 	recoverInterval = 2 * time.Second
 	maxRecoverPause = time.Minute

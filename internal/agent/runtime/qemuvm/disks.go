@@ -51,7 +51,8 @@ func (g DiskGuests) Start(ctx context.Context, id model.VMID, from *pveconf.Save
 	return g.StartGuest(ctx, id, from, logf)
 }
 
-// Guard implements disks.Guests.
+// Guard implements disks.Guests. It updates the guest's storages in its registration with the guard, the node's
+// self-fencing daemon.
 func (g DiskGuests) Guard(ctx context.Context, id model.VMID) error {
 	if !g.Protector.Guards(id) {
 		return nil

@@ -18,7 +18,7 @@ import (
 type GuestAgentsDeps struct {
 	Files     state.Guests
 	Processes *guest.Table
-	// LeaveStopped is lifecycle.Power.LeaveStopped.
+	// LeaveStopped tells HA not to restart the guest, and then calls end; see lifecycle.Power.LeaveStopped.
 	LeaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
 	// BeginTrim lets a guest's discards reach its disks until end is called; see syncrep.Service.
 	BeginTrim func(id model.VMID) (end func(), err error)

@@ -288,8 +288,8 @@ func (x *Hotplug) removeTap(ctx context.Context, s qemu.Spec, key string) {
 	}
 }
 
-// prepare readies the node for a disk or NIC of next: it registers the guest's storages with the guard, or connects the
-// NIC's tap.
+// prepare readies the node for a disk or NIC of next: it registers the guest's storages with the guard (the node's
+// self-fencing daemon), or connects the NIC's tap.
 func (x *Hotplug) prepare(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, next qemu.Spec, key string, set storages.Set,
 ) error {
@@ -388,8 +388,8 @@ func (x *Hotplug) isInEffect(ctx context.Context, now qemu.Spec, conf *pveconf.G
 	return err == nil && now.ChangeMethod(s, key) == qemu.NoChange, nil
 }
 
-// Follow reconciles changes that were unfinished when the agent restarted, and devices that the guest releases late,
-// until ctx is done.
+// Follow reconciles changes that were unfinished when the agent (the per-node daemon) restarted, and devices that the
+// guest releases late, until ctx is done.
 func (x *Hotplug) Follow(ctx context.Context, id model.VMID, p *VM) {
 	f, err := x.Files.Own(id)
 	needed := err == nil && len(f.Config.Sections()) > 0 // pending changes may already be in effect

@@ -186,7 +186,7 @@ func TestCPULimitsChangeWhileRunning(t *testing.T) {
 	for line, want := range map[string]bool{
 		"cpulimit: 2.5": true, "cpuunits: 300": true, "cpulimit: 3": false, "delete: cpuunits": false,
 	} {
-		// left by an agent that died before it updated the configuration
+		// left by an agent (the per-node daemon) that died before it updated the configuration
 		left := testutil.Value(pveconf.ParseGuest([]byte(conf + "\n[PENDING]\n" + line + "\n")))(t)
 		waits := testutil.Value(pending.Keys(left))(t)
 		if has, err := n.Member.Hotplug.Has(t.Context(), p.Spec(), left, waits[0]); has != want || err != nil {

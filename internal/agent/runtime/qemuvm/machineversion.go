@@ -17,7 +17,7 @@ func CommonMachineVersion(qemuVersion string, nodes []model.Node) pveconf.Machin
 	return common
 }
 
-// MachineVersion is [CommonMachineVersion] for this node's cluster.
+// MachineVersion returns [CommonMachineVersion] for this node's cluster.
 func (s *Runtime) MachineVersion() pveconf.MachineVersion {
 	return CommonMachineVersion(s.Host.QEMUVersion(), s.Roster.Hosts())
 }

@@ -77,7 +77,7 @@ func (s *Runtime) Adopt(ctx context.Context, id model.VMID) (*guest.Process, err
 		return nil, err
 	}
 	incoming := p.Spec().Incoming && s.NeverRan(ctx, id, p)
-	// The agent may have died while the priority was raised.
+	// The agent (the per-node daemon) may have died while the priority was raised.
 	if err := p.SetPriority(qemu.PriorityNormal); err != nil && !incoming {
 		s.Log.Warn("cannot apply the guest's CPU limit and weight", "err", err)
 	}

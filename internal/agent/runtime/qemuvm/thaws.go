@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// thawPrefix + vmid is a store key that says that the guest's file systems may be frozen. It is in the store so
-	// that it follows the guest through a migration.
+	// thawPrefix + vmid is a store (etcd) key that says that the guest's file systems may be frozen. It is in the store
+	// so that it follows the guest through a migration.
 	thawPrefix = "thaw/"
 	// thawInterval is the pause between two attempts, during which other callers can use the guest agent's port.
 	thawInterval = time.Second

@@ -42,7 +42,8 @@ func TestAGuestWhoseFreezeWasCancelledIsUnlockedAndThawedLater(t *testing.T) {
 		t.Fatalf("got %v, the lock %q and %d thaws", err, lock, thaws.Load())
 	}
 	inside.SetUnresponsive(false)
-	later := qemuvm.NewThaws(n.Member.Thaws.ThawsDeps) // of the next agent, or of a migration's target
+	// that of the node's restarted daemon, or of a migration's target
+	later := qemuvm.NewThaws(n.Member.Thaws.ThawsDeps)
 	n.Member.Routines.Go(func() { later.Run(n.Member.Ctx) })
 	testutil.Eventually(t, "the guest is thawed", func() bool { return thaws.Load() > 0 && n.Get("thaw/100") == "" })
 }

@@ -67,7 +67,7 @@ func (g *GuestAgents) trim(ctx context.Context, c *qga.Client, id model.VMID) (j
 		Paths    json.RawMessage `json:"paths,omitempty"`
 		Warnings []string        `json:"warnings"`
 	}
-	_ = json.Unmarshal(answer, &result) // old agents return no paths
+	_ = json.Unmarshal(answer, &result) // old guest agents return no paths
 	result.Warnings = ignored
 	return state.MustJSON(result), nil
 }

@@ -202,7 +202,8 @@ func (p *VM) shutdownByAgent(ctx context.Context) bool {
 	return p.Agent.Shutdown(ctx, qga.PowerOff) == nil
 }
 
-// Follower follows a guest's incidents, and invalidates its cached run state on each one.
+// Follower follows a guest's incidents, such as kernel panics and I/O errors, and invalidates its cached run state on
+// each one.
 type Follower struct{ *VM }
 
 // Follow implements health.Follower.

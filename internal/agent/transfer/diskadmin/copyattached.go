@@ -9,7 +9,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// CopyAttached is disks.Service.CopyAttached for the guest of this node that runs with a volume.
+// CopyAttached finds the guest of this node that runs with a volume, and copies the volume with
+// disks.Service.CopyAttached.
 func (g *Service) CopyAttached(
 	ctx context.Context, volid string, a storage.Allocation, t *task.Task,
 ) (storage.Volume, error) {

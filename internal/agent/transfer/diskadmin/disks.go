@@ -46,7 +46,7 @@ type Deps struct {
 	Quotas     *quotas.Service
 	// Online reports whether another node is online.
 	Online func(node string) bool
-	// LeaveStopped is lifecycle.Power.LeaveStopped.
+	// LeaveStopped tells HA not to restart the guest, and then calls end; see lifecycle.Power.LeaveStopped.
 	LeaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
 	// Recoverable refuses a change after which HA could not recover a guest.
 	Recoverable *recoverable.Checker
@@ -71,9 +71,9 @@ type reconcileState struct {
 	backoff time.Duration
 }
 
-// RecoverInterrupted completes or undoes the operations that an agent restart has interrupted, and those that could not
-// be undone at once, until ctx ends. It handles guests concurrently, since a QEMU or a storage may hang, and retries
-// each with a backoff.
+// RecoverInterrupted completes or undoes the operations that a restart of the agent (the per-node daemon) has
+// interrupted, and those that could not be undone at once, until ctx ends. It handles guests concurrently, since a QEMU
+// or a storage may hang, and retries each with a backoff.
 func (g *Service) RecoverInterrupted(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()

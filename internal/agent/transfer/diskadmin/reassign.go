@@ -89,7 +89,7 @@ func (g *Service) isCloudInit(id model.VMID, key string) bool {
 	return err == nil && d.CloudInit()
 }
 
-// moveCloudInit is MoveDisk for a cloud-init drive. Its content is generated, so the drive is created again.
+// moveCloudInit moves a cloud-init drive to another storage. Its content is generated, so the drive is created again.
 func (g *Service) moveCloudInit(ctx context.Context, id model.VMID, r api.MoveDiskRequest) (string, error) {
 	f, err := g.Files.Readable(id)
 	if err != nil {

@@ -22,15 +22,16 @@ import (
 
 const leftCD = "own:iso/x.iso,media=cdrom"
 
-// recovered is n1 with the guest 100, the local storage own and the shared storage nas. n2 is offline.
-type recovered struct {
+// recoveredNode is n1 with the guest 100, which HA has recovered from n2, the local storage "own" and the shared
+// storage "nas". n2 is offline.
+type recoveredNode struct {
 	*agenttest.Node
 	t *testing.T
 }
 
-func newRecovered(t *testing.T, conf string) recovered {
+func newRecoveredNode(t *testing.T, conf string) recoveredNode {
 	agenttest.RequireQEMUImg(t)
-	n := recovered{agenttest.NewNode(t), t}
+	n := recoveredNode{agenttest.NewNode(t), t}
 	isos := filepath.Join(n.StorageFor("own", "images,rootdir,iso"), "template/iso")
 	testutil.Must(t, os.MkdirAll(isos, 0o700))
 	testutil.Must(t, os.WriteFile(filepath.Join(isos, "x.iso"), make([]byte, 2048), 0o600))
@@ -40,17 +41,17 @@ func newRecovered(t *testing.T, conf string) recovered {
 	return n
 }
 
-func (n recovered) leave(node string, lines map[string]string) {
+func (n recoveredNode) recordLeftBehind(node string, lines map[string]string) {
 	n.Put(model.LeftKey(100, node), string(state.MustJSON(lines)))
 }
 
-func (n recovered) run(table string) {
+func (n recoveredNode) run(table string) {
 	n.t.Helper()
 	clitest.Run(n.t, n.Member.Backend, table)
 	n.Sync()
 }
 
-func (n recovered) wantLeft(node, want string) {
+func (n recoveredNode) wantLeftBehind(node, want string) {
 	n.t.Helper()
 	if got := n.Get(model.LeftKey(100, node)); got != want {
 		n.t.Errorf("left on %s: %q, want %q", node, got, want)
@@ -58,13 +59,13 @@ func (n recovered) wantLeft(node, want string) {
 }
 
 func TestReattachUsesOriginalSlotOrAddsUnusedDisk(t *testing.T) {
-	n := newRecovered(t,
+	n := newRecoveredNode(t,
 		"ide2: none,media=cdrom\nscsi2: nas:100/vm-100-disk-8.raw\nunused0: nas:100/vm-100-disk-9.raw\n")
 	free, taken, unused := n.Allocate("own", 100), n.Allocate("own", 100), n.Allocate("own", 100)
 	drv := testutil.Value(n.Member.Storages.Driver("own"))(t)
 	saved := storage.Allocation{VMID: 100, Name: "vm-100-state-suspend", Size: 1 << 20}
 	memory := testutil.Value(drv.Allocate(t.Context(), saved))(t)
-	n.leave("n1", map[string]string{
+	n.recordLeftBehind("n1", map[string]string{
 		"ide2": leftCD, "scsi1": free + ",size=1M,ssd=1", "scsi2": taken + ",size=1M",
 		"unused0": unused, "vmstate": memory.ID,
 	})
@@ -84,16 +85,16 @@ func TestReattachUsesOriginalSlotOrAddsUnusedDisk(t *testing.T) {
 	if got["vmstate"]+got["lock"] != "" {
 		t.Errorf("the guest would resume: %v", got)
 	}
-	n.wantLeft("n1", "")
+	n.wantLeftBehind("n1", "")
 }
 
 func TestAContainerGetsItsMountPointBack(t *testing.T) {
-	n := newRecovered(t, "")
+	n := newRecoveredNode(t, "")
 	n.Delete(model.GuestConfigKey("n1", 100))
 	n.Put(model.VMIDPrefix+"100", string(model.CT.VMIDRecord("n1")))
 	n.Put(model.CT.ConfigKey("n1", 100), "rootfs: "+n.Allocate("own", 100)+",size=1M\nunprivileged: 1\n")
 	mount := n.Allocate("own", 100) + ",mp=/data,size=1M"
-	n.leave("n1", map[string]string{"mp0": mount})
+	n.recordLeftBehind("n1", map[string]string{"mp0": mount})
 	n.run("sauh ct reattach 100 => as mp0")
 	if got := n.Get(model.CT.ConfigKey("n1", 100)); !strings.Contains(got, "mp0: "+mount) {
 		t.Errorf("the container is\n%s", got)
@@ -101,32 +102,32 @@ func TestAContainerGetsItsMountPointBack(t *testing.T) {
 }
 
 func TestAnHAResourceGetsALocalDiskBackAsUnused(t *testing.T) {
-	n := newRecovered(t, "")
+	n := newRecoveredNode(t, "")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
-	n.leave("n1", map[string]string{"scsi1": n.Allocate("own", 100), "ide2": leftCD})
+	n.recordLeftBehind("n1", map[string]string{"scsi1": n.Allocate("own", 100), "ide2": leftCD})
 	n.run("sauh vm reattach 100 => (?s)as ide2.*as unused0: as scsi1, HA could no longer recover")
 }
 
 func TestAVolumeOfAnotherNodeIsNotMistakenForOneOfTheSameName(t *testing.T) {
-	n := newRecovered(t, "")
+	n := newRecoveredNode(t, "")
 	volume := n.Allocate("own", 100)
 	n.Put(model.GuestConfigKey("n1", 100), "scsi0: "+volume+"\n")
-	n.leave("n2", map[string]string{"unused0": volume, "ide2": leftCD, "vmstate": n.Allocate("nas", 100)})
+	n.recordLeftBehind("n2", map[string]string{"unused0": volume, "ide2": leftCD, "vmstate": n.Allocate("nas", 100)})
 	n.run("! sauh vm reattach 100 => only node n2 has it; start node n2, which is offline, and then run " +
 		"`sauh vm migrate 100 --to n2`")
-	n.wantLeft("n2", `{"unused0":"`+volume+`"}`) // this node has the other two as well
+	n.wantLeftBehind("n2", `{"unused0":"`+volume+`"}`) // this node has the other two as well
 	n.run("! sauh vm reattach 100 --discard => node n2, which has .* is offline")
 	n.Member.Disks.Online = func(string) bool { return true }
 	n.run("sauh vm reattach 100 --discard => `sauh storage free " + volume + " --node n2`")
-	if n.wantLeft("n2", ""); len(n.Volumes("own")) == 0 {
+	if n.wantLeftBehind("n2", ""); len(n.Volumes("own")) == 0 {
 		t.Error("a volume was deleted")
 	}
 }
 
 func TestANewVolumeDoesNotGetTheNameOfOneThatWasLeftBehind(t *testing.T) {
-	n := newRecovered(t, "")
+	n := newRecoveredNode(t, "")
 	n.Put(model.GuestConfigKey("n1", 101), "scsi2: "+n.Allocate("own", 101)+"\n")
-	n.leave("n2", map[string]string{"unused0": "own:100/vm-100-disk-0.qcow2", "unused1": "own:100/vm-100-disk-2.raw"})
+	n.recordLeftBehind("n2", map[string]string{"unused0": "own:100/vm-100-disk-0.qcow2", "unused1": "own:100/vm-100-disk-2.raw"})
 	n.run("sauh vm set 100 --scsi1 own:0.01\nsauh vm disk reassign 101 scsi2 100")
 	if c := n.GuestConfig(100); !strings.Contains(c["scsi1"], "disk-1.") || !strings.Contains(c["scsi2"], "disk-3.") {
 		t.Errorf("the guest is %v", c)
@@ -134,26 +135,26 @@ func TestANewVolumeDoesNotGetTheNameOfOneThatWasLeftBehind(t *testing.T) {
 }
 
 func TestFailedReattachKeepsTheLeftoverRecord(t *testing.T) {
-	n := newRecovered(t, "ide2: own:iso/other.iso,media=cdrom\n")
-	n.leave("n1", map[string]string{
+	n := newRecoveredNode(t, "ide2: own:iso/other.iso,media=cdrom\n")
+	n.recordLeftBehind("n1", map[string]string{
 		"ide2": leftCD, "ide3": "own:iso/gone.iso,media=cdrom", "scsi1": "own:100/vm-100-disk-4.raw",
 	})
 	before := n.Get(model.LeftKey(100, "n1"))
 	n.run("! sauh vm reattach 100 => (?s)ide2 is in use.*restore the image.*no longer exists\n" +
 		"! sauh vm reattach 100 --only scsi9 --discard => has left scsi9 behind")
-	n.wantLeft("n1", before)
+	n.wantLeftBehind("n1", before)
 }
 
 func TestDestroyDeletesRecordOfLeftBehindDisks(t *testing.T) {
-	n := newRecovered(t, "")
-	n.leave("n2", map[string]string{"unused0": "own:100/vm-100-disk-0.raw"})
+	n := newRecoveredNode(t, "")
+	n.recordLeftBehind("n2", map[string]string{"unused0": "own:100/vm-100-disk-0.raw"})
 	testutil.Must(t, n.DestroyGuest(100))
-	n.wantLeft("n2", "")
+	n.wantLeftBehind("n2", "")
 }
 
 func TestReattachingNeedsThePrivilegesOfTheEdit(t *testing.T) {
-	n := newRecovered(t, "")
-	n.leave("n1", map[string]string{"ide2": leftCD, "unused0": n.Allocate("own", 100)})
+	n := newRecoveredNode(t, "")
+	n.recordLeftBehind("n1", map[string]string{"ide2": leftCD, "unused0": n.Allocate("own", 100)})
 	post := func(token, path, form string) *httptest.ResponseRecorder {
 		r := httptest.NewRequestWithContext(t.Context(), "POST", "https://n1"+api.Prefix+path, strings.NewReader(form))
 		if token == "" {
@@ -189,5 +190,5 @@ func TestReattachingNeedsThePrivilegesOfTheEdit(t *testing.T) {
 				step.path))
 		}
 	}
-	n.wantLeft("n1", "")
+	n.wantLeftBehind("n1", "")
 }

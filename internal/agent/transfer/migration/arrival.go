@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
-// The peer requests of a restart migration.
+// The peer requests of a restart migration, in which a container is shut down and started on the target.
 const (
 	changesPath = "migrate/changes"
 	startPath   = "migrate/start"

@@ -63,8 +63,8 @@ func (d *Source) NotifyPanic(
 	d.notifyPanic(ctx, id, p, target, logf)
 }
 
-func (d *Source) RecordLeftovers(id model.VMID, disks []qemumigrate.Disk, left bool) error {
-	return d.recordLeftovers(id, disks, left)
+func (d *Source) RecordLeftovers(id model.VMID, disks []qemumigrate.Disk, committed bool) error {
+	return d.recordLeftovers(id, disks, committed)
 }
 
 func (d *Source) RecheckDisks(
@@ -106,7 +106,7 @@ func (l *Leftovers) Create(
 	return l.create(ctx, id, drv, qemumigrate.Disk{Storage: on}, build)
 }
 
-func (l *Leftovers) LeftAt(noted string, at storage.Mark) { l.setFinalMark(noted, at) }
+func (l *Leftovers) LeftAt(entry string, at storage.Mark) { l.setFinalMark(entry, at) }
 
 func (l *Leftovers) Reattached(ctx context.Context, id model.VMID, disks []qemumigrate.Disk) error {
 	return l.forgetReattached(ctx, id, disks)

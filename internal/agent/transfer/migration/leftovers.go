@@ -37,10 +37,10 @@ type LeftoversDeps struct {
 // before the migration, and unused ones after it (see Source.recordLeftovers). The target records the volumes that it
 // creates.
 //
-// Both apply one rule, whichever process failed: a recorded volume is kept if the guest's configuration is under this
-// node's path and names it. Otherwise nothing can use it any more, so it is deleted, or becomes a replica again if it
-// was recorded with a snapshot (see leftoverEntry). Volumes that the guest left behind in a failover are kept. Nothing
-// is decided while a migration record exists.
+// Both apply one rule, whichever process failed: a recorded volume is kept if this node owns the guest and its
+// configuration names the volume. Otherwise nothing can use it any more, so it is deleted, or becomes a replica again
+// if it was recorded with a snapshot (see leftoverEntry). Volumes that the guest left behind in a failover are kept.
+// Nothing is decided while a migration record exists.
 //
 // The entries are kept in one file for each guest, which survives a reboot.
 type Leftovers struct {
@@ -52,9 +52,9 @@ type Leftovers struct {
 	// final maps "VOLUME@SNAPSHOT" to the mark (snapshot name and ID) that identifies the volume's content at the
 	// switchover. It is not persistent, because the volume may lose its last writes in a crash.
 	final map[string]storage.Mark
-	// migrating has the guests for which this agent has added entries and whose migration it has not yet seen end. The
-	// modification time of a guest's file of entries is when that was last true. A volume that was written later may
-	// hold a user's data, and is kept.
+	// migrating has the guests for which this run of the agent (the per-node daemon) has added entries and whose
+	// migration it has not yet seen end. The modification time of a guest's file of entries is when that was last true.
+	// A volume that was written later may hold a user's data, and is kept.
 	migrating map[model.VMID]bool
 }
 
@@ -118,7 +118,7 @@ func (l *Leftovers) volumes(id model.VMID) ([]string, error) {
 	return all, nil
 }
 
-// add records a volume. The caller holds the guest's lock, or has called receiving.
+// add records a volume. The caller holds the guest's lock, or has called beginReceive.
 func (l *Leftovers) add(id model.VMID, volume string) error {
 	return l.edit(id, func(all []string) []string {
 		if l.migrating[id] = true; slices.Contains(all, volume) {
@@ -199,7 +199,8 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 	return errors.Join(errs...)
 }
 
-// isLeftBehind reports whether a volume is in one of the configuration lines that a recovery has left behind.
+// isLeftBehind reports whether a volume is in one of the configuration lines that an HA recovery has dropped, because
+// their volumes stayed on the failed node.
 func isLeftBehind(lines map[string]string, volume string) bool {
 	for _, line := range lines {
 		if state.LeftVolume(line) == volume {

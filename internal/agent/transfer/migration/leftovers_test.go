@@ -296,7 +296,7 @@ func TestALocalVolumeIsKeptIfTheLookupOfItsIdentityFailed(t *testing.T) {
 	}
 }
 
-// withReplica is withVolume with a replica, which is at the sync that the disk names.
+// withReplica is like withVolume, but the volume is a replica at the snapshot disk.Since.
 func withReplica(t *testing.T) (n *agenttest.Node, drv storage.Driver, disk qemumigrate.Disk) {
 	n, drv, volume := withVolume(t)
 	l, at := n.Member.Leftovers, storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}

@@ -75,7 +75,7 @@ func (n Network) Check(ctx context.Context, d pveconf.Datacenter) error {
 		wanted.Network, strings.Join(lacking, ", "))
 }
 
-// Complaints reports that this node has no address in the configured migration network.
+// Complaints reports, for `sauh doctor`, that this node has no address in the configured migration network.
 func (n Network) Complaints() []doctor.Issue {
 	wanted, _ := state.DatacenterIn(n.Roster.Cache.Snapshot()).Migration() // an invalid setting is reported elsewhere
 	if wanted.Network == "" || n.Roster.IsWitness(n.Node) || !n.lacksAddress(wanted.Network) {

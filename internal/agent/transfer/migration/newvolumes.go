@@ -24,7 +24,8 @@ const (
 )
 
 // create calls build to create the volume for an incoming disk, and records it. Each entry is written before what it
-// describes exists, so a killed agent leaks nothing. Only Storage and TPMState of the disk are used.
+// describes exists, so a killed agent (the per-node daemon) leaks nothing. Only Storage and TPMState of the disk are
+// used.
 func (l *Leftovers) create(
 	ctx context.Context, id model.VMID, drv storage.Driver, d qemumigrate.Disk,
 	build func(context.Context) (storage.Volume, error),

@@ -19,7 +19,7 @@ import (
 )
 
 // preflightNode is n1 with guest 100 on a shared storage. n3 is offline. n2 answers only the check of the first
-// release, with refusal as its error; asked counts these requests.
+// release, with refusal as its error; requests counts these requests.
 func preflightNode(t *testing.T, refusal string) (n *agenttest.Node, requests *atomic.Int32) {
 	t.Helper()
 	n, requests = agenttest.NewAPINode(t, 100, 101), new(atomic.Int32)

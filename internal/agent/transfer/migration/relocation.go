@@ -11,7 +11,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// This file checks whether the target could start a guest, before the guest is stopped for a relocation.
+// This file checks whether the target could start a guest, before the guest is stopped for a relocation, in which HA
+// stops it and starts it on another node.
 
 // CheckRelocation returns an error if HA must not stop a guest to start it on target. Any node can call it, but only
 // the owner checks a guest with local disks.

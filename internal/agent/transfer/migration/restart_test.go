@@ -24,8 +24,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// restartRig has the running container 200 on n1, and records what happens to it and what n2 is asked.
-type restartRig struct {
+// restartFixture has the running container 200 on n1, and records what happens to it and what n2 is asked.
+type restartFixture struct {
 	*agenttest.Node
 	migration.Containers // unused methods
 	source               *migration.Source
@@ -44,9 +44,9 @@ func (runningInstance) Info() guest.Info                       { return guest.In
 
 const sharedRoot = "rootfs: nas:200/vm-200-disk-0.raw,size=1M\n"
 
-func newRestartRig(t *testing.T) *restartRig {
+func newRestartFixture(t *testing.T) *restartFixture {
 	t.Helper()
-	r := &restartRig{Node: agenttest.NewAPINode(t), before: func(string) error { return nil }}
+	r := &restartFixture{Node: agenttest.NewAPINode(t), before: func(string) error { return nil }}
 	r.source = r.Member.MigrationSource
 	r.source.Liveness = agenttest.AllOnline{Cache: r.Member.Cache}
 	r.source.Containers = r
@@ -72,7 +72,7 @@ func newRestartRig(t *testing.T) *restartRig {
 }
 
 // withSnapshot gives the container a local volume that cannot be copied ahead, and returns its file.
-func (r *restartRig) withSnapshot() string {
+func (r *restartFixture) withSnapshot() string {
 	file := filepath.Join(r.Storage("local", ""), "images", "200", "vm-200-disk-0.raw")
 	testutil.Must(r.T,
 		errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, make([]byte, 4096), 0o600)))
@@ -82,7 +82,7 @@ func (r *restartRig) withSnapshot() string {
 	return file
 }
 
-func (r *restartRig) event(name string) error {
+func (r *restartFixture) event(name string) error {
 	r.mu.Lock()
 	if name != "history" {
 		r.events = append(r.events, name)
@@ -91,13 +91,13 @@ func (r *restartRig) event(name string) error {
 	return r.before(name)
 }
 
-func (r *restartRig) seen() string {
+func (r *restartFixture) seen() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return strings.Join(r.events, ", ")
 }
 
-func (r *restartRig) want(events, owner string) {
+func (r *restartFixture) want(events, owner string) {
 	r.T.Helper()
 	if got := r.seen(); got != events {
 		r.T.Errorf("events: %q, want %q", got, events)
@@ -107,29 +107,29 @@ func (r *restartRig) want(events, owner string) {
 	}
 }
 
-func (r *restartRig) migrate() error {
+func (r *restartFixture) migrate() error {
 	return r.Run(r.source.Migrate(r.T.Context(), 200, api.MigrateRequest{Target: "n2", Restart: true}))
 }
 
-func (r *restartRig) Running(id model.VMID) disks.Container {
+func (r *restartFixture) Running(id model.VMID) disks.Container {
 	if r.Member.Processes.Get(id) == nil {
 		return nil
 	}
-	return rigContainer{r: r}
+	return fakeContainer{r: r}
 }
 
-type rigContainer struct {
+type fakeContainer struct {
 	disks.Container // unused methods
-	r               *restartRig
+	r               *restartFixture
 }
 
-func (c rigContainer) PID() int                                        { return 7 }
-func (c rigContainer) SocketDir() string                               { return "" }
-func (c rigContainer) Volumes() []disks.ServedVolume                   { return c.r.served }
-func (c rigContainer) Execute(context.Context, string, any, any) error { return nil }
-func (c rigContainer) Halt(context.Context, time.Duration) error       { return c.r.event("halt") }
+func (c fakeContainer) PID() int                                        { return 7 }
+func (c fakeContainer) SocketDir() string                               { return "" }
+func (c fakeContainer) Volumes() []disks.ServedVolume                   { return c.r.served }
+func (c fakeContainer) Execute(context.Context, string, any, any) error { return nil }
+func (c fakeContainer) Halt(context.Context, time.Duration) error       { return c.r.event("halt") }
 
-func (c rigContainer) End(context.Context) error {
+func (c fakeContainer) End(context.Context) error {
 	c.r.Member.Processes.Set(200, nil)
 	return c.r.event("end")
 }
@@ -146,7 +146,7 @@ func failAt(event string, err error) func(string) error {
 const checked = "check-container, check-container, "
 
 func TestARunningContainerMigratesOnlyByRestart(t *testing.T) {
-	r := newRestartRig(t)
+	r := newRestartFixture(t)
 	file := r.withSnapshot()
 	_, err := r.source.Migrate(t.Context(), 200, api.MigrateRequest{Target: "n2", Online: true})
 	testutil.WantErrorWith(t, err, model.ErrInvalid, "add --restart")
@@ -167,7 +167,7 @@ func TestAFailedRestartMigrationStartsTheContainerOnItsOwner(t *testing.T) {
 		"start":  {"halt, end, volume, start", "n2"},
 	} {
 		t.Run(failing, func(t *testing.T) {
-			r := newRestartRig(t)
+			r := newRestartFixture(t)
 			file := r.withSnapshot()
 			r.before = failAt(failing, errors.New("injected failure"))
 			if err := r.migrate(); err == nil || !strings.Contains(err.Error(), "injected failure") {
@@ -182,7 +182,7 @@ func TestAFailedRestartMigrationStartsTheContainerOnItsOwner(t *testing.T) {
 }
 
 func TestAContainerThatPowersOffDuringTheCopyStaysStopped(t *testing.T) {
-	r := newRestartRig(t)
+	r := newRestartFixture(t)
 	r.before = func(string) error {
 		if r.seen()+", " == checked {
 			r.Member.Processes.Set(200, nil)
@@ -194,7 +194,7 @@ func TestAContainerThatPowersOffDuringTheCopyStaysStopped(t *testing.T) {
 }
 
 func TestCancellingDuringTheShutdownRestartsTheContainerOnTheSource(t *testing.T) {
-	r := newRestartRig(t)
+	r := newRestartFixture(t)
 	upid := make(chan string, 1)
 	cancel := sync.OnceValue(func() error { return r.Agent.Tasks.CancelTask(t.Context(), <-upid) })
 	r.before = func(event string) error {
@@ -212,7 +212,7 @@ func TestCancellingDuringTheShutdownRestartsTheContainerOnTheSource(t *testing.T
 }
 
 func TestContainerRestartsOnceMigrationRecordIsDeleted(t *testing.T) {
-	r := newRestartRig(t)
+	r := newRestartFixture(t)
 	r.withSnapshot()
 	r.before = func(event string) error {
 		if event != "volume" {
@@ -225,7 +225,7 @@ func TestContainerRestartsOnceMigrationRecordIsDeleted(t *testing.T) {
 		t.Fatal("the migration succeeded")
 	}
 	r.Store.OnTxn(nil)
-	r.Delete(model.IntentPrefix + "200") // as the agent's recovery does
+	r.Delete(model.IntentPrefix + "200") // as the agent does when it resolves an interrupted migration
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { r.source.ResumeRestarts(ctx, r.Member.Log) })
@@ -239,7 +239,7 @@ func TestContainerRestartsOnceMigrationRecordIsDeleted(t *testing.T) {
 }
 
 func TestContainerPreflightReportsBindMountsSnapshotsAndOldNodes(t *testing.T) {
-	r := newRestartRig(t)
+	r := newRestartFixture(t)
 	check := func() api.MigrationCheck {
 		return testutil.Value(r.source.CheckMigration(t.Context(), 200, "n2", ""))(t)
 	}

@@ -14,8 +14,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// restartState is the state file with which a restarted agent finishes a container's restart migration. It does not
-// survive a reboot.
+// restartState is the state file with which a restarted agent (the per-node daemon) finishes a container's restart
+// migration, which shuts it down and starts it on the target. It does not survive a reboot.
 type restartState struct {
 	Target string `json:"target"`
 	// PID identifies the run of the container that was being migrated.
@@ -125,7 +125,7 @@ func (d *Source) ResumeRestarts(ctx context.Context, log *slog.Logger) {
 	defer wg.Wait()
 	start := func(ctx context.Context, e journal.Entry[restartState]) error {
 		id := e.Guest
-		if d.Tasks.Locks.IsHeld(id) || d.hasIntent(id) {
+		if d.Tasks.Locks.IsHeld(id) || d.hasMigrationRecord(id) {
 			return journal.ErrPostponed
 		}
 		unlock, err := d.Tasks.Locks.TryLock(id, guest.LockInterrupted)
@@ -145,9 +145,9 @@ func (d *Source) ResumeRestarts(ctx context.Context, log *slog.Logger) {
 	})
 }
 
-// hasIntent reports whether a guest has a migration record. [Target.ResolveInterrupted] needs the guest's lock to
-// delete it.
-func (d *Source) hasIntent(id model.VMID) bool {
+// hasMigrationRecord reports whether a guest has a migration record (model.Intent). [Target.ResolveInterrupted] needs the
+// guest's lock to delete it.
+func (d *Source) hasMigrationRecord(id model.VMID) bool {
 	_, ok := d.Cache.Snapshot().Get(model.IntentPrefix + id.String())
 	return ok
 }

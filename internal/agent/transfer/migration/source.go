@@ -52,7 +52,7 @@ type Shared struct {
 	Synchronous *syncrep.Service
 	// Containers may be nil if there are none.
 	Containers Containers
-	// Start enters the start path for a container after a restart migration. The caller holds the guest's lock.
+	// Start starts a container after a restart migration. The caller holds the guest's lock.
 	Start func(ctx context.Context, id model.VMID, logf guest.Logf) error
 	// DryRunStart returns an error if this node could not start a guest of another node now. It changes nothing.
 	DryRunStart func(ctx context.Context, id model.VMID, conf *pveconf.Guest) error
@@ -143,7 +143,7 @@ func NewSource(d SourceDeps) *Source {
 	return &Source{SourceDeps: d}
 }
 
-// remoteAgent implements qemumigrate.Peer with peer requests.
+// remoteAgent implements qemumigrate.Peer with requests to the agent (the per-node daemon) of another node.
 type remoteAgent struct {
 	peers *peer.Client
 	node  string
@@ -185,7 +185,7 @@ func (d *Source) Migrate(ctx context.Context, id model.VMID, r api.MigrateReques
 	return d.Begin(ctx, id, r, func(context.Context, *task.Task) error { return nil })
 }
 
-// CheckTarget refuses a witness and a node in maintenance mode.
+// CheckTarget refuses a witness (a node that only votes) and a node in maintenance mode.
 func (d *Source) CheckTarget(target string) error {
 	if d.Roster.IsWitness(target) {
 		return state.WitnessError(target)

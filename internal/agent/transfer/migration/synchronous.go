@@ -31,8 +31,8 @@ func (d *Source) withoutReplicated(
 	return rest, nil
 }
 
-// RefreshImages implements qemumigrate.QEMU. It comes directly before the guest takes its disks, so it also prepares
-// them if they are replicas.
+// RefreshImages implements qemumigrate.QEMU. It is called directly before QEMU activates the guest's disks, so it also
+// prepares them if they are replicas.
 func (q migratingVM) RefreshImages(ctx context.Context) error {
 	if err := q.VM.RefreshImages(ctx); err != nil {
 		return err

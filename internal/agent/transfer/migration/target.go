@@ -55,7 +55,8 @@ type TargetDeps struct {
 	Ctx      context.Context //nolint:containedctx // ends when the node leaves the cluster or the agent stops
 }
 
-// Target receives guests on this node, and resolves the migrations that an agent restart has interrupted.
+// Target receives guests on this node, and resolves the migrations that a restart of the agent (the per-node daemon)
+// has interrupted.
 type Target struct {
 	TargetDeps
 
@@ -158,7 +159,8 @@ func (a *Target) startIncoming(ctx context.Context, r qemumigrate.StartRequest) 
 	return q, nil
 }
 
-// protectIncoming puts a guest under the guard if it became an HA resource during its migration.
+// protectIncoming registers a guest with the guard (the node's self-fencing daemon) if it became an HA resource during
+// its migration.
 func (a *Target) protectIncoming(ctx context.Context, id model.VMID) error {
 	f, err := a.Files.Owner(id)
 	if err != nil {
@@ -489,7 +491,7 @@ func (a *Target) resolve(ctx context.Context, id model.VMID) {
 	})
 }
 
-// intents returns the migration records. It omits unreadable ones, which no node can resolve.
+// intents returns the migration records (model.Intent). It omits unreadable ones, which no node can resolve.
 func (a *Target) intents() map[model.VMID]ha.Intent {
 	all, _ := state.IntentsIn(a.Cache.Snapshot())
 	return all

@@ -45,7 +45,7 @@ func listenOn(ctx context.Context, host string) (*os.File, string, error) {
 }
 
 // tunnel starts this side of the post-copy tunnel. That is a separate process, because the guest needs it even if the
-// agent exits.
+// agent (the per-node daemon) exits.
 func (q migratingVM) tunnel(ctx context.Context, name string, o tunnel.Config, listeners []*os.File) error {
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

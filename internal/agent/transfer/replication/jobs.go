@@ -64,7 +64,8 @@ func (r *Scheduler) jobsEdit(what, digest string, change func(*pveconf.SectionFi
 	}
 }
 
-// edit changes replication.cfg with change, and the job's record with editRecord, in one transaction.
+// edit changes replication.cfg with change, and the job's record (its state in the store) with editRecord, in one
+// transaction.
 func (r *Scheduler) edit(
 	ctx context.Context, what, id string, editRecord func(old []byte) []byte, change func(f *pveconf.SectionFile) error,
 ) error {
@@ -99,8 +100,8 @@ func (r *Scheduler) AddReplication(ctx context.Context, id string, values map[st
 	return r.add(ctx, guest, id, values, nil)
 }
 
-// AddJob is AddReplication under the guest's first free ID, which it returns. conf has the disks that the guest is
-// going to have.
+// AddJob is like AddReplication, but uses the guest's first free job ID, which it returns. conf has the disks that the
+// guest is going to have.
 func (r *Scheduler) AddJob(
 	ctx context.Context, guest model.VMID, values map[string]string, conf *pveconf.Guest,
 ) (id string, err error) {

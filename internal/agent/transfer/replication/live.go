@@ -156,7 +156,8 @@ func (r *Scheduler) IsTrackedByQEMU(id model.VMID) bool {
 // releaseInterval is the time between two attempts to remove a view.
 const releaseInterval = 10 * time.Second
 
-// releaseStaleViews removes the views that an agent restart or a failed sync has left in the QEMU of a job's guest.
+// releaseStaleViews removes the views that a restart of the agent (the per-node daemon) or a failed sync has left in
+// the QEMU of a job's guest.
 func (r *Scheduler) releaseStaleViews(ctx context.Context, job pveconf.Replication) {
 	free, err := r.claim(job)
 	if err != nil {

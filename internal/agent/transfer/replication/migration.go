@@ -129,7 +129,7 @@ func (r *Scheduler) endMigrating(ctx context.Context, job pveconf.Replication) {
 	}
 }
 
-// editState changes a job's record, and returns when the store cache has the result.
+// editState changes a job's record (its state in the store), and returns when the store cache has the result.
 func (r *Scheduler) editState(ctx context.Context, job pveconf.Replication, edit func(*model.ReplicationState)) error {
 	key := model.ReplicationPrefix + job.ID
 	err := state.EditRecord(ctx, r.Store, "record the state of replication job "+job.ID, key,
@@ -165,7 +165,7 @@ func (r *Scheduler) startReversal(ctx context.Context, job pveconf.Replication) 
 	byFailover := f.Value.To == r.Node && f.Value.Job == job.ID && !s.Migrating
 	if err != nil || f.Revision != 0 && (!f.Value.Settled || byFailover) {
 		r.endMigrating(ctx, job)
-		return // the failover reverses the job once the old node has set its disks aside
+		return // the failover reverses the job once the old node has set its old disks aside under new names
 	}
 	reversed := job
 	reversed.Target = s.Source

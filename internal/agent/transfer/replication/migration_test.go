@@ -21,13 +21,13 @@ import (
 
 func TestAJobReversesOnlyWhenTheOldDiskIsAReplica(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
-	arrived(n, k)
+	putGuestOnTarget(n, k)
 	var requests atomic.Int32
 	n.Member.Replication.Peers = n.Receiver(func(w http.ResponseWriter, _ *http.Request) {
 		lineages := map[string]storage.Lineage{"tank:vm-300-disk-1": {Replica: requests.Add(1) > 2}}
 		_, _ = w.Write(state.MustJSON(peer.Response[map[string]storage.Lineage]{Data: lineages}))
 	})
-	due(n)
+	runDueJobs(n)
 	if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, "target n2") || requests.Load() != 3 {
 		t.Errorf("after %d requests: %s", requests.Load(), jobs)
 	}

@@ -16,8 +16,8 @@ import (
 )
 
 // A job's mode is changed by the guest's node, while neither mode works on the guest. The transaction that changes the
-// job also deletes its record, so no failover uses the replicas until the new mode has completed a sync. The target
-// converts them when that sync begins.
+// job also deletes its record (the job's state in the store), so no failover uses the replicas until the new mode has
+// completed a sync. The target converts them when that sync begins.
 
 const (
 	modePath = "replication/mode"

@@ -341,7 +341,7 @@ func (r *Scheduler) Invalidate(ctx context.Context, job pveconf.Replication) err
 // record writes a job's state, unless the guest has left this node; its new node writes the state then.
 func (r *Scheduler) record(ctx context.Context, job pveconf.Replication, s model.ReplicationState) {
 	if ctx.Err() != nil && errors.Is(ctx.Err(), context.Canceled) || !r.runsHere(job) {
-		return // the agent is stopping, which is not a failure
+		return // the agent (the per-node daemon) is stopping, which is not a failure
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
 	defer cancel()
@@ -399,8 +399,8 @@ func (r *Scheduler) deleteSnapshots(ctx context.Context, job pveconf.Replication
 	}
 }
 
-// checkAdopted returns an error if a guest has failed over to the replicas on this node and has not adopted them yet.
-// They are its only disks.
+// checkAdopted returns an error if a guest has failed over to the replicas on this node and has not promoted them to
+// its disks yet. They are its only disks.
 func (r *Scheduler) checkAdopted(ctx context.Context, id model.VMID) error {
 	if _, err := r.Files.Owner(id); errors.Is(err, model.ErrNotFound) {
 		return nil
@@ -449,7 +449,7 @@ func (r *Scheduler) Volumes(job pveconf.Replication) (volumes, keys []string, er
 	return replicatedVolumes(job, f.Config, set)
 }
 
-// replicatedVolumes is Volumes for a given configuration. It returns an error if a volume cannot be replicated.
+// replicatedVolumes is like Volumes, for a given configuration. It returns an error if a volume cannot be replicated.
 func replicatedVolumes(
 	job pveconf.Replication, conf *pveconf.Guest, set storages.Set,
 ) (volumes, keys []string, err error) {

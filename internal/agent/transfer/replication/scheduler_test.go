@@ -20,8 +20,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// due runs one round of the scheduler, and waits for it.
-func due(n *agenttest.Node) {
+// runDueJobs runs one round of the scheduler, and waits for it.
+func runDueJobs(n *agenttest.Node) {
 	n.T.Helper()
 	jobs, err := n.Member.Replication.Jobs()
 	testutil.Must(n.T, err)
@@ -38,7 +38,7 @@ func TestTargetRemovesTheReplicasOfADestroyedGuest(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Delete(model.GuestConfigKey("n2", 300))
 	n.Put(state.ReplicationCfgKey, removed300)
-	due(n)
+	runDueJobs(n)
 	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") || len(k.Volumes) != 0 {
 		t.Errorf("the job (%q) or its replicas still exist: %v", left, k.Volumes)
 	}
@@ -53,7 +53,7 @@ func TestAJobIsRemovedWhileItsGuestIsOnItsTarget(t *testing.T) {
 	}
 	k.Volumes[agenttest.DiskOf300] = storage.Lineage{Replica: true, Marks: k.Volumes[agenttest.DiskOf300].Marks}
 	n.Put(state.ReplicationCfgKey, removed300)
-	due(n)
+	runDueJobs(n)
 	if state := n.Member.Replication.State("300-0"); len(k.Volumes) != 1 ||
 		!strings.Contains(state.Error, "start the guest first") {
 		t.Fatalf("want the replicas kept as the guest's only data, got %v: %+v", k.Volumes, state)
@@ -61,7 +61,7 @@ func TestAJobIsRemovedWhileItsGuestIsOnItsTarget(t *testing.T) {
 	k.Broken = nil
 	testutil.Must(t, n.Member.Failovers.PromoteReplicas(t.Context(), 300, t.Logf))
 	n.Delete(model.ReplicationPrefix + "300-0") // which makes it due at once
-	due(n)
+	runDueJobs(n)
 	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") || len(k.Volumes) != 1 {
 		t.Errorf("the job still exists (%q), or the guest's disk is missing: %v", left, k.Volumes)
 	}
@@ -79,7 +79,7 @@ func TestRemovalDoesNotWaitForTheBackoff(t *testing.T) {
 	if s := n.Member.Replication.State("300-0"); s.Failures != 0 || s.Sync != 1 {
 		t.Errorf("the record lacks the replicas, or still has a backoff: %+v", s)
 	}
-	due(n)
+	runDueJobs(n)
 	if left := n.Get(state.ReplicationCfgKey); strings.Contains(left, "300-0") {
 		t.Errorf("the job still exists: %q", left)
 	}
@@ -124,8 +124,8 @@ func TestFailedCycleOnANewNodeInvalidatesOldReplicas(t *testing.T) {
 	}
 }
 
-// arrived puts guest 300 on n1, the target of its job, with a new volume instead of its replica.
-func arrived(n *agenttest.Node, k *agenttest.ReplicaStorage) {
+// putGuestOnTarget puts guest 300 on n1, the target of its job, with a new volume instead of its replica.
+func putGuestOnTarget(n *agenttest.Node, k *agenttest.ReplicaStorage) {
 	n.Delete(model.GuestConfigKey("n2", 300))
 	n.Put(model.GuestConfigKey("n1", 300), "virtio0: tank:vm-300-disk-1\n")
 	k.Volumes["tank:vm-300-disk-1"] = storage.Lineage{}
@@ -136,8 +136,8 @@ func arrived(n *agenttest.Node, k *agenttest.ReplicaStorage) {
 
 func TestAJobReversesAfterAMigrationThatCopiedTheDisksInFull(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
-	arrived(n, k)
-	due(n)
+	putGuestOnTarget(n, k)
+	runDueJobs(n)
 	if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, "target n2") {
 		t.Errorf("the job did not reverse: %s", jobs)
 	}
@@ -149,10 +149,10 @@ func TestAJobReversesAfterAMigrationThatCopiedTheDisksInFull(t *testing.T) {
 func TestOnlyAnUnfinishedFailoverDelaysTheReversal(t *testing.T) {
 	for settled, want := range map[bool]string{false: "target n1", true: "target n2"} {
 		n, _, k := agenttest.NewFailoverNode(t)
-		arrived(n, k)
+		putGuestOnTarget(n, k)
 		n.Put(model.FailoverKey(300, "n2"),
 			string(state.MustJSON(model.Failover{To: "n3", Job: "300-1", Settled: settled})))
-		due(n)
+		runDueJobs(n)
 		if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, want) {
 			t.Errorf("settled %v: %s", settled, jobs)
 		}
@@ -167,14 +167,14 @@ func TestAFinishedFailoverToThisNodeDoesNotDelayTheReversalAfterAMigration(t *te
 		s := r.State("300-0")
 		s.Migrating = migrated
 		n.Put(model.ReplicationPrefix+"300-0", string(state.MustJSON(s)))
-		arrived(n, k)
+		putGuestOnTarget(n, k)
 		r.Peers = n.Receiver(func(w http.ResponseWriter, _ *http.Request) {
 			lineages := map[string]storage.Lineage{"tank:vm-300-disk-1": {Replica: true}}
 			_, _ = w.Write(state.MustJSON(peer.Response[map[string]storage.Lineage]{Data: lineages}))
 		})
 		finished := model.Failover{To: "n1", Job: "300-0", Settled: true}
 		n.Put(model.FailoverKey(300, "n2"), string(state.MustJSON(finished)))
-		due(n)
+		runDueJobs(n)
 		if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, want) {
 			t.Errorf("migrated %v: %s", migrated, jobs)
 		}
@@ -185,8 +185,8 @@ func TestAJobThatWasReversedDuringAMigrationBackReversesAgain(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n2\n")
 	testutil.Must(t, replication.ReverseJob(t.Context(), n.Member.Replication.Store, "300-0", "n2", "n1"))
-	arrived(n, k)
-	due(n)
+	putGuestOnTarget(n, k)
+	runDueJobs(n)
 	if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, "target n2") {
 		t.Errorf("the guest is on the target of its job: %s", jobs)
 	}
@@ -194,9 +194,9 @@ func TestAJobThatWasReversedDuringAMigrationBackReversesAgain(t *testing.T) {
 
 func TestReplicasStayIfTheGuestArrivedWithoutItsDisks(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
-	arrived(n, k)
+	putGuestOnTarget(n, k)
 	delete(k.Volumes, "tank:vm-300-disk-1")
-	due(n)
+	runDueJobs(n)
 	if _, kept := k.Volumes[agenttest.DiskOf300]; !kept {
 		t.Error("the only copy of the guest's data was deleted")
 	}
@@ -205,8 +205,8 @@ func TestReplicasStayIfTheGuestArrivedWithoutItsDisks(t *testing.T) {
 func TestJobThatCannotReverseInvalidatesItsReplicas(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	n.Put(state.StorageCfgKey, "zfspool: tank\n\tpool tank\n\tcontent images\n\tnodes n1\n")
-	arrived(n, k)
-	due(n)
+	putGuestOnTarget(n, k)
+	runDueJobs(n)
 	if s := n.Member.Replication.State("300-0"); s.Sync != 0 || s.Source != "n2" {
 		t.Errorf("back on n2, the guest could fail over to the deleted replicas: %+v", s)
 	}

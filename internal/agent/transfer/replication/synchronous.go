@@ -56,8 +56,8 @@ func (r *Scheduler) describeSynchronous(row *api.Replication, job pveconf.Replic
 	row.Next, row.Running = 0, s.Synchronous.Status == model.SyncSyncing
 }
 
-// covers reports whether a record lists every disk that its job has now. Unlike Volumes, it opens no storage, so it
-// also works on a witness.
+// covers reports whether a job's state lists every disk that its job has now. Unlike Volumes, it opens no storage, so
+// it also works on a witness, a node that only votes.
 func (r *Scheduler) covers(job pveconf.Replication, s model.ReplicationState) bool {
 	f, err := r.Files.Owner(job.Guest)
 	set, storagesErr := r.Storages.Cached()
@@ -86,7 +86,7 @@ func (r *Scheduler) VerifyReplication(ctx context.Context, id string) (string, e
 	})
 }
 
-// removeSynchronous is remove for a synchronous job. It records a failure, and nothing else, in the job's record.
+// removeSynchronous is like remove, for a synchronous job. It records a failure, and nothing else, in the job's record.
 func (r *Scheduler) removeSynchronous(ctx context.Context, job pveconf.Replication) error {
 	err := r.Synchronous.Remove(ctx, job.Guest)
 	_, lookupErr := r.Roster.Node(job.Target)

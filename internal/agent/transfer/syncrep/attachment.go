@@ -15,7 +15,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// attachment records which disks of a guest's process write to the relay, for a restarted agent. It is stored in a file
+// attachment records which disks of a guest's process write to the relay (see [link]), the NBD server in the agent that
+// forwards writes to the replica. The agent, the per-node daemon, reads it after a restart. It is stored in a file
 // beside the relay's socket, which is removed whenever the guest gets a new process.
 type attachment struct {
 	// Arriving is set if the process is the target of a live migration, has replicas as its disks, and must not run

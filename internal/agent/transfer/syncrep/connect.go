@@ -39,7 +39,7 @@ func (s *session) awaitRetry(ctx context.Context) {
 	}
 }
 
-// connect implements the step [replica.Connect].
+// connect implements the step [replica.Connect], which opens the connection to the replica for a resync.
 func (s *session) connect(ctx context.Context) error {
 	s.awaitRetry(ctx)
 	_ = s.resume(ctx, s.link.guest) // the next attempt retries a failed resume
@@ -66,9 +66,9 @@ func (s *session) connect(ctx context.Context) error {
 	return s.openStreams(ctx, openRequest{})
 }
 
-// rejoin implements the step [replica.Rejoin]. It waits for a restarting agent as long as a write waits for an
-// unresponsive replica. Time without quorum does not count, because the held writes of a running guest could not be
-// released then either.
+// rejoin implements the step [replica.Rejoin], which reconnects to a replica that is still in sync. It waits for a
+// restarting agent (the daemon of the replica's node) as long as a write waits for an unresponsive replica. Time
+// without quorum does not count, because the held writes of a running guest could not be released then either.
 func (s *session) rejoin(ctx context.Context) error {
 	request := openRequest{Rejoin: true, Unflushed: !s.starting && !s.link.noWritesAcked}
 	for end := time.Now().Add(s.Timeout); ; wait.Sleep(ctx, pollInterval) {
@@ -96,7 +96,8 @@ func (s *session) rejoin(ctx context.Context) error {
 
 var errSlowRecheck = errors.New("the guest did not stop in order, and comparing its disks would delay its start")
 
-// recheck implements the step [replica.Recheck]. It has a timeout if the guest's start is waiting for it.
+// recheck implements the step [replica.Recheck], which compares the disks with their replicas after a rejoin. It
+// has a timeout if the guest's start is waiting for it.
 func (s *session) recheck(ctx context.Context, c *connection) error {
 	if s.starting {
 		var cancel context.CancelFunc
@@ -138,7 +139,7 @@ func errStarting(node string) error {
 	return model.Errorf(model.ErrUnavailable, "the agent of node %s is starting", node)
 }
 
-// clearOutdatedError removes the error that the target is offline from the record of a guest of this node, once the
+// clearOutdatedError removes the error that the target is offline from the job record of a guest of this node, once the
 // target is back. The next attempt may have to wait for an operation, or never come.
 func (s *Service) clearOutdatedError(ctx context.Context, id model.VMID) {
 	outdated := func(r replica.Record) bool {

@@ -12,7 +12,8 @@ import (
 )
 
 // Containers wraps the container runtime so that paused starts call BeforeMount. A container writes to its volumes
-// before it can be paused, so they must be attached to the relay earlier than a VM's disks.
+// before it can be paused, so they must be attached to the relay, the NBD server that forwards writes to the replica,
+// earlier than a VM's disks.
 type Containers struct {
 	guest.Runtime
 	// Planner returns the runtime that plans the starts.

@@ -30,7 +30,7 @@ func (s *Service) CloseReplicas(ctx context.Context, id model.VMID) error {
 // Server returns the storage daemon of a guest's open replicas.
 func (s *Service) Server(id model.VMID) *qemu.ImageServer { return s.entry(id).server.ImageServer }
 
-// ForgetServer leaves the state that the next agent finds after a crash.
+// ForgetServer leaves the state that a restarted agent (the per-node daemon) finds after a crash.
 func (s *Service) ForgetServer(ctx context.Context, id model.VMID) error {
 	return s.withEntry(ctx, id, func(e *entry) error { return s.stopServer(ctx, e) })
 }

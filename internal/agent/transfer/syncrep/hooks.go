@@ -18,7 +18,7 @@ type operationEffect int
 
 const (
 	// suspendsReplication is the effect of any operation that is not known to be harmless: it may write a disk without
-	// QEMU, or need the disks to be detached from the relay.
+	// QEMU, or need the disks to be detached from the relay, the NBD server that forwards writes to the replica.
 	suspendsReplication operationEffect = iota
 	// interruptsResync makes a resync wait, because the operation may make QEMU close its images.
 	interruptsResync
@@ -59,8 +59,8 @@ func (s *Service) hasOrHadJob(id model.VMID) bool {
 }
 
 // isUnattached reports whether a guest has a process whose disks are not attached to the relay, although its replica is
-// recorded as in sync. Such a process must not run. An agent that dies during a start leaves it paused, until the
-// restarted agent has marked the replica as stale.
+// recorded as in sync. Such a process must not run. An agent (the per-node daemon) that dies during a start leaves it
+// paused, until the restarted agent has marked the replica as stale.
 func (s *Service) isUnattached(id model.VMID) bool {
 	if s.Processes.Get(id) == nil || !replica.Current(s.cachedRecord(id), s.Node) {
 		return false

@@ -21,7 +21,8 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
-// qemuTimeout bounds a command. After a restart of the agent, QEMU may wait 16 s before it reconnects to the relay.
+// qemuTimeout bounds a command. After a restart of the agent (the per-node daemon), QEMU may wait 16 s before it
+// reconnects to the relay.
 const qemuTimeout = time.Minute
 
 // link is the NBD relay of one guest process, with the session that replicates through it. The process sends a copy of
@@ -34,7 +35,8 @@ type link struct {
 	listener net.Listener
 	wg       sync.WaitGroup
 
-	// session is nil while none runs. released is set if the record is then stale and the relay is released.
+	// session is nil while none runs. released is set if the job's record in the store then says that the replica is
+	// stale, and the relay is released.
 	session  *session
 	released bool
 	// attached are the disks that are known to write to the relay. noWritesAcked is set while the relay has
@@ -241,7 +243,7 @@ func (s *Service) requiresInSync(job pveconf.Replication, r replica.Record) bool
 	return job.Strict && len(r.Volumes) > 0 && s.isActive(job)
 }
 
-// unpause is resume for a caller that holds the guest's lock.
+// unpause is like resume, for a caller that holds the guest's lock.
 func (s *Service) unpause(ctx context.Context, p process) error {
 	if err := p.unpause(ctx); err != nil {
 		return err

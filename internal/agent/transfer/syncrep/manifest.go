@@ -148,7 +148,7 @@ func (s *Service) notPromoted(id model.VMID, kind model.GuestKind, volume string
 }
 
 // claimFormerDisks adds the disks that a guest had on this node before it left to the manifest, as its replicas, if the
-// job's record allows that (see model.SyncState.Former). It returns the manifest.
+// job's record in the store allows that (see model.SyncState.Former). It returns the manifest.
 func (s *Service) claimFormerDisks(id model.VMID, r record) (manifest, error) {
 	m, err := s.readManifest(id)
 	if err != nil || len(m.Volumes) > 0 || !r.Synchronous.Former || r.Target != s.Node {

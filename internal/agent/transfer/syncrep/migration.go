@@ -44,8 +44,8 @@ func (s *Service) Replicated(ctx context.Context, id model.VMID, target string) 
 	return volumes, err
 }
 
-// AwaitStopped is for a guest that was running when its migration began. It waits until the record says how the guest
-// has stopped, and then returns the result of Replicated.
+// AwaitStopped is for a guest that was running when its migration began. It waits until the job's record in the store
+// says how the guest has stopped, and then returns the result of Replicated.
 func (s *Service) AwaitStopped(ctx context.Context, id model.VMID, target string) ([]string, error) {
 	if !s.hasOrHadJob(id) {
 		return nil, nil
@@ -87,8 +87,8 @@ func (s *Service) Admit(ctx context.Context, vm *qemuvm.VM) error {
 	})
 }
 
-// currentManifest returns a guest's manifest, after adding the disks that the guest has just left behind on this node
-// and that are now its replicas.
+// currentManifest returns a guest's manifest (the local file that lists its replicas), after adding the disks that the
+// guest has just left behind on this node and that are now its replicas.
 func (s *Service) currentManifest(ctx context.Context, id model.VMID) (m manifest, err error) {
 	r, err := s.readRecord(ctx, id)
 	if err != nil {
@@ -103,8 +103,8 @@ func (s *Service) currentManifest(ctx context.Context, id model.VMID) (m manifes
 	return m, err
 }
 
-// prepareArrival checks that this node's replicas of the given volumes are in sync, and deletes their fallback
-// snapshot.
+// prepareArrival checks that this node's replicas of the given volumes are in sync, and deletes the fallback snapshot
+// that was taken before their last resync.
 func (s *Service) prepareArrival(ctx context.Context, e *entry, owner string, volumes []string) (record, error) {
 	r, _, m, err := s.checkReplicaRole(ctx, e.id, owner)
 	uncovered := func(volume string) bool { return !slices.Contains(r.Volumes, volume) }

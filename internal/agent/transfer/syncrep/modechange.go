@@ -15,8 +15,8 @@ type recycler interface {
 	Recycle(ctx context.Context, volid string) error
 }
 
-// ClaimFormer lists the disks that a guest of owner had on this node as its replicas, if the job's record allows that.
-// Call it before that record is deleted.
+// ClaimFormer lists the disks that a guest of owner had on this node as its replicas, if the job's record in the store
+// allows that. Call it before that record is deleted.
 func (s *Service) ClaimFormer(ctx context.Context, id model.VMID, owner string) error {
 	r, err := s.readRecord(ctx, id)
 	if err != nil || !r.Synchronous.Former {

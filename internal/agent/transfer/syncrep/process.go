@@ -22,7 +22,7 @@ import (
 type process struct {
 	lifetime
 	id model.VMID
-	// A VM has only vm. A container has volumes, its storage daemon, and also ct once it has started.
+	// A VM has only vm. A container has volumes, its qemu-storage-daemon, and also ct once it has started.
 	vm      *qemuvm.VM
 	volumes lxc.Daemon
 	ct      *lxcct.Container
@@ -95,7 +95,8 @@ type disk struct {
 	// dropsDiscards is set if the guest's discards normally free space, but have no effect while the disk is
 	// replicated.
 	dropsDiscards bool
-	// unsuitable is the reason why the disk cannot be attached to a relay, or nil.
+	// unsuitable is the reason why the disk cannot be attached to a relay (the NBD server that forwards writes to the
+	// replica), or nil.
 	unsuitable error
 	size       int64 // in bytes; set once the disk is attached
 }

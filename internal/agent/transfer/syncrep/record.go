@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/replica"
 )
 
-// commitTimeout bounds one commit.
+// commitTimeout bounds one change of a job's record in the store.
 const commitTimeout = 10 * time.Second
 
 var errDeposed = model.Errorf(model.ErrConflict, "the guest belongs to another node")

@@ -61,7 +61,7 @@ func (n replicaNode) open(rejoin, unflushed bool) error {
 	return n.Member.Synchronous.Open(n.T.Context(), n.volume, n.format, rejoin, unflushed)
 }
 
-// io runs a command of qemu-io on the closed replica.
+// io runs a command of qemu-io on the replica, which must not be exported.
 func (n replicaNode) io(command string) {
 	n.T.Helper()
 	if out, err := exec.Command("qemu-io", "-f", string(n.format), "-c", command, n.path).CombinedOutput(); err != nil {

@@ -22,8 +22,8 @@ const exitTimeout = 5 * time.Second
 type openRequest struct {
 	VMID  model.VMID `json:"vmid"`
 	Disks []diskSpec `json:"disks"`
-	// Rejoin asks to export replicas that are in sync without changing them. Unflushed additionally requires that they
-	// still have all acknowledged writes; see intactFile.
+	// Rejoin asks to reconnect to replicas that are in sync, and to export them without changing them. Unflushed
+	// additionally requires that they still have all acknowledged writes; see intactFile.
 	Rejoin    bool `json:"rejoin,omitempty"`
 	Unflushed bool `json:"unflushed,omitempty"`
 }
@@ -44,7 +44,8 @@ type openResponse struct {
 }
 
 // checkReplicaRole checks, linearizably, that the guest belongs to owner and is replicated to this node. It returns the
-// job's record, the guest's configuration and the manifest.
+// job's record in the store, the guest's configuration and the manifest, the local file that lists the guest's
+// replicas.
 func (s *Service) checkReplicaRole(
 	ctx context.Context, id model.VMID, owner string,
 ) (r record, conf *pveconf.Guest, m manifest, err error) {

@@ -63,7 +63,8 @@ func (s *scan) run(ctx context.Context) (err error) {
 	}()
 	export, metaContexts := block.Export{ID: readExport, Node: s.disk.Node}, []string{nbd.Allocation}
 	if s.bitmap != "" {
-		// A transaction drains first, so the bitmap has every write that the relay acknowledged without the replica.
+		// A transaction drains first, so the bitmap has every write that the relay, which forwards writes to the
+		// replica, has acknowledged without the replica.
 		if err := qemu.Transaction(ctx, s.disk.bitmap(s.bitmap).CopyTo(scanBitmap, false)...); err != nil {
 			return err
 		}

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// The requests of the primary to the replica's node.
+// The requests of the primary (the guest's node) to the replica's node.
 const (
 	openPath     = "syncrep/open"
 	streamPath   = "syncrep/stream"

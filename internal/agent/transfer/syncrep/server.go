@@ -42,8 +42,8 @@ func (s *Service) serve(ctx context.Context, e *entry, token string, disks []dis
 }
 
 // intactFile returns the path of a file that contains the current boot ID while a guest's replicas are intact. Intact
-// replicas have every write that they acknowledged on their last connection, and would keep it if this agent and its
-// storage daemon died.
+// replicas have every write that they acknowledged on their last connection, and would keep it if this agent (the
+// per-node daemon) and its storage daemon died.
 func (s *Service) intactFile(id model.VMID) string {
 	return filepath.Join(s.Paths.SyncRun(), id.String()+".intact")
 }

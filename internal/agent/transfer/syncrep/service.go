@@ -2,9 +2,9 @@
 // steps of core/replica, whose DESIGN.md has the safety argument. On the other node, it exports the replicas over NBD,
 // and promotes them to the guest's disks after a migration or failover.
 //
-// The guest's process sends a copy of each write to a relay in the agent (see [link]), which forwards it to the
-// replica. The job's record in the store says whether the replica is stale, syncing or in sync. Invariant: nothing
-// writes a guest's disk without its replica unless that record allows it.
+// The guest's process sends a copy of each write to a relay in the agent, the per-node daemon. The relay (see [link])
+// forwards it to the replica. The job's record in the store says whether the replica is stale, syncing or in sync.
+// Invariant: nothing writes a guest's disk without its replica unless that record allows it.
 //
 // It does not manage jobs; agent/transfer/replication does. Start reading with [Service.Run] and session.go.
 package syncrep
@@ -61,8 +61,8 @@ type Deps struct {
 	Peers     *peer.Client
 	Quorate   func() bool
 	Online    func(node string) bool
-	// Guards reports whether the guard freezes a guest when this node's lease expires, as it does for HA-managed
-	// guests.
+	// Guards reports whether the guard (the node's self-fencing daemon) freezes a guest when this node's lease expires,
+	// as it does for HA-managed guests.
 	Guards func(model.VMID) bool
 	// Timeout is how long a write may wait for the replica before that counts as failed.
 	Timeout time.Duration
@@ -96,8 +96,8 @@ type entry struct {
 	link           *link          // set while this node is the primary
 	server         *replicaServer // set while this node exports the replicas
 	lastMaintained time.Time
-	// nextFallbackCheck is when the deletion of the fallback snapshot may be retried. noFallback is set while it is
-	// known that there is no such snapshot.
+	// nextFallbackCheck is when the deletion of the fallback snapshot, which is taken before a resync, may be retried.
+	// noFallback is set while it is known that there is no such snapshot.
 	nextFallbackCheck time.Time
 	noFallback        bool
 	// lastSlowDeletion is when the fallback snapshot was last deleted so slowly that the replicas may have become
@@ -318,9 +318,9 @@ func (s *Service) withGuestLock(id model.VMID, f func() error) error {
 
 var errLocked = model.Errorf(model.ErrBusy, "another operation is using the guest")
 
-// close ends all work when the agent stops. A guest that is HA-protected, and so would be frozen by the guard, or whose
-// job is strict, stays in sync, and its writes wait until the agent is back. Any other guest continues without its
-// replica.
+// close ends all work when the agent stops. A guest that is HA-managed, and so would be frozen by the guard, or whose
+// job is strict (it may not run without its replica), stays in sync, and its writes wait until the agent is back. Any
+// other guest continues without its replica.
 func (s *Service) close(ctx context.Context) {
 	s.setClosed()
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)

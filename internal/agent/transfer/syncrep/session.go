@@ -30,7 +30,8 @@ const (
 	renewInterval = 5 * time.Minute
 )
 
-// session runs the steps of core/replica for one process and one set of disks.
+// session runs the steps of core/replica for one process and one set of disks. It keeps the job's record in the store
+// up to date, which says whether the replica is stale, syncing or in sync.
 type session struct {
 	*Service
 	link          *link
@@ -257,8 +258,8 @@ func (s *session) advance(ctx context.Context, from string, next func(replica.Re
 
 var errJobChanged = errors.New("the job was changed")
 
-// recordStale commits that the replica is stale. In strict mode, after a failure or a restart of the agent, it pauses
-// the guest before its writes are released.
+// recordStale commits that the replica is stale. In strict mode, where a guest may not run without its replica, after a
+// failure or a restart of the node's agent, it pauses the guest before its writes are released.
 func (s *session) recordStale(ctx context.Context) error {
 	job, _ := s.Service.job(s.id)
 	r := s.cachedRecord(s.id)

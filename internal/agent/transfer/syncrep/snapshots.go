@@ -14,7 +14,8 @@ import (
 )
 
 // snapshotRequest asks the replica's node to snapshot the replicas. Each node takes its own snapshot of identical
-// content. A name can be reused, so the manifest also records each snapshot's time.
+// content. A name can be reused, so the manifest (the local file that lists a guest's replicas) also records each
+// snapshot's time.
 
 type snapshotRequest struct {
 	VMID model.VMID `json:"vmid"`

@@ -17,11 +17,11 @@ import (
 type start struct {
 	job      pveconf.Replication
 	previous replica.Record
-	// rejoins is set if the record was left in sync, so the process must not write before prepareProcess has succeeded,
-	// which sets prepared.
+	// rejoins is set if the job's record in the store still says that the replica is in sync, so the process must not
+	// write before prepareProcess has succeeded, which sets prepared.
 	rejoins, prepared bool
 	// needsBitmaps is set if the disks are identical to their replicas, and the process starts paused so that its base
-	// bitmaps can be created.
+	// bitmaps, which track where the replicas may differ, can be created.
 	needsBitmaps bool
 	// done is the lifetime of a container until it has a process.
 	done manualLifetime

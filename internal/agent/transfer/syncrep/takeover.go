@@ -42,8 +42,8 @@ func (s *Service) takeOverIfDue(ctx context.Context, e *entry) error {
 	return s.takeOver(ctx, e)
 }
 
-// hasMigratedHere reports whether a migration has made this node the primary, while its manifest still lists the
-// guest's disks as replicas.
+// hasMigratedHere reports whether a migration has made this node the primary (the guest's node), while its manifest
+// file still lists the guest's disks as replicas.
 func (s *Service) hasMigratedHere(id model.VMID, r replica.Record) bool {
 	if !replica.Current(r, s.Node) || !r.Synchronous.Former {
 		return false

@@ -122,7 +122,8 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 // forgetBitmaps makes the next resync compare all blocks.
 func (s *session) forgetBitmaps(ctx context.Context, c *connection) {
 	s.bitmapsInvalid = true
-	ctx, cancel := context.WithTimeout(ctx, reconcileInterval) // QEMU may be waiting for held writes
+	// QEMU may be waiting for writes that are held back until the replica has them
+	ctx, cancel := context.WithTimeout(ctx, reconcileInterval)
 	defer cancel()
 	for _, d := range s.link.attached {
 		// Remove the bitmap too, because a later session starts without bitmapsInvalid.

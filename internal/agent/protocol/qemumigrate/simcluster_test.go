@@ -32,11 +32,12 @@ const (
 	managerNode            = "n3" // a third node, which never fails and runs the HA manager
 )
 
-// world is a cluster of three nodes with one guest. Like real agents, its agents recover interrupted migrations and
-// start an owned guest that has no process. The third node fences unresponsive nodes.
-type world struct {
+// simCluster is a simulated cluster of three nodes with one guest. Like the real ones, its agents (the per-node
+// daemons) recover interrupted migrations and start an owned guest that has no process. The third node fences
+// unresponsive nodes.
+type simCluster struct {
 	t            *testing.T
-	lab          *qmptest.Cluster
+	qemus        *qmptest.Cluster
 	cluster      *mem.Cluster
 	nodes        map[string]*machine
 	managerStore *mem.Store
@@ -66,7 +67,7 @@ type world struct {
 
 // machine is a node: its processes outlive its agent.
 type machine struct {
-	w      *world
+	w      *simCluster
 	name   string
 	store  *mem.Store
 	states *memStates
@@ -99,9 +100,9 @@ type agent struct {
 	conns []net.Conn
 }
 
-func newWorld(t *testing.T) *world {
-	w := &world{
-		t: t, lab: qmptest.NewCluster(), cluster: mem.New(), nodes: map[string]*machine{}, count: map[string]int{},
+func newSimCluster(t *testing.T) *simCluster {
+	w := &simCluster{
+		t: t, qemus: qmptest.NewCluster(), cluster: mem.New(), nodes: map[string]*machine{}, count: map[string]int{},
 		result: make(chan error, 1), config: migrate.Defaults(), conf: "name: probe\n",
 	}
 	w.ctx, w.end = context.WithCancel(context.Background())
@@ -115,7 +116,7 @@ func newWorld(t *testing.T) *world {
 		w.nodes[name] = &machine{w: w, name: name, store: w.cluster.Open(name), states: &memStates{}}
 	}
 	w.nodes[nodeA].boot()
-	w.lab.SetHook(func(q *qmptest.QEMU, point string) { w.point(q.Name + " " + point) })
+	w.qemus.SetHook(func(q *qmptest.QEMU, point string) { w.point(q.Name + " " + point) })
 	for _, m := range w.nodes {
 		m.startAgent()
 	}
@@ -124,7 +125,7 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) putRaw(key, value string) {
+func (w *simCluster) putRaw(key, value string) {
 	w.t.Helper()
 	kv, err := w.managerStore.Get(w.ctx, key, store.Linearizable)
 	if err != nil && !errors.Is(err, store.ErrNotFound) {
@@ -139,7 +140,7 @@ func (w *world) putRaw(key, value string) {
 	}
 }
 
-func (w *world) put(key string, v any) {
+func (w *simCluster) put(key string, v any) {
 	b, err := json.Marshal(v)
 	if err != nil {
 		w.t.Fatal(err)
@@ -148,7 +149,7 @@ func (w *world) put(key string, v any) {
 }
 
 // point marks a place where a fault can be injected.
-func (w *world) point(name string) {
+func (w *simCluster) point(name string) {
 	w.mu.Lock()
 	w.count[name]++
 	id := fmt.Sprintf("%s #%d", name, w.count[name])
@@ -170,7 +171,7 @@ func (m *machine) boot() {
 	m.w.mu.Lock()
 	defer m.w.mu.Unlock()
 	m.w.boots++
-	m.procs = append(m.procs, &process{QEMU: m.w.lab.Start(m.name), node: m})
+	m.procs = append(m.procs, &process{QEMU: m.w.qemus.Start(m.name), node: m})
 }
 
 // process returns the guest's live process on the node.
@@ -254,28 +255,28 @@ func (a *agent) startMissing() {
 	}
 }
 
-func (w *world) logf(format string, args ...any) {
+func (w *simCluster) logf(format string, args ...any) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.lines = append(w.lines, fmt.Sprintf(format, args...))
 }
 
-// gate is the agent's view of the store. It has fault points, and fails once the agent is dead.
-type gate struct {
+// agentStore is the agent's view of the store. It has fault points, and fails once the agent is dead.
+type agentStore struct {
 	store.Store
 	a *agent
 }
 
 var errDead = errors.New("the agent is dead")
 
-func (g gate) Get(ctx context.Context, key string, r store.Read) (store.KV, error) {
+func (g agentStore) Get(ctx context.Context, key string, r store.Read) (store.KV, error) {
 	if g.a.isDead() {
 		return store.KV{}, errDead
 	}
 	return g.Store.Get(ctx, key, r)
 }
 
-func (g gate) Txn(ctx context.Context, t store.Txn) (int64, error) {
+func (g agentStore) Txn(ctx context.Context, t store.Txn) (int64, error) {
 	g.a.m.w.point(g.a.m.name + " txn")
 	if g.a.isDead() {
 		return 0, errDead
@@ -319,7 +320,7 @@ func (h *handle) RefreshImages(context.Context) error {
 		return errDead
 	}
 	w := h.a.m.w
-	if running := w.lab.Running(); h.p.isStale() && slices.Contains(running, nodeA) && w.booted() == 1 {
+	if running := w.qemus.Running(); h.p.isStale() && slices.Contains(running, nodeA) && w.booted() == 1 {
 		w.t.Errorf("%s refreshed its images while the guest ran on %q", h.a.m.name, running)
 	}
 	w.mu.Lock()
@@ -372,7 +373,7 @@ func (a *agent) hold(ctx context.Context, p *process) (QEMU, error) {
 
 func (a *agent) deps() Deps {
 	return Deps{
-		Node: a.m.name, Store: gate{a.m.store, a}, States: agentStates{a}, Claims: &a.claims, Config: a.m.w.config,
+		Node: a.m.name, Store: agentStore{a.m.store, a}, States: agentStates{a}, Claims: &a.claims, Config: a.m.w.config,
 		CheckMultipath: func() error { return a.m.w.multipathErr[a.m.name] },
 		Log:            func(_ model.VMID, line string) { a.m.w.logf("%s %s", a.m.name, line) },
 		Find: func(ctx context.Context, _ model.VMID) (QEMU, error) {
@@ -393,7 +394,7 @@ func (a *agent) startIncoming() *process {
 	if a.dead {
 		return nil
 	}
-	p := &process{QEMU: a.m.w.lab.StartIncoming(a.m.name), node: a.m, stale: true}
+	p := &process{QEMU: a.m.w.qemus.StartIncoming(a.m.name), node: a.m, stale: true}
 	a.m.procs = append(a.m.procs, p)
 	return p
 }
@@ -439,7 +440,7 @@ func (a *agent) send(ctx context.Context, _ Disk) (string, error) {
 }
 
 // peer calls the target's current agent.
-type peer struct{ w *world }
+type peer struct{ w *simCluster }
 
 func (p peer) reach() (*Target, error) {
 	p.w.mu.Lock()
@@ -491,7 +492,7 @@ func (p peer) Abort(ctx context.Context, r AbortRequest) error {
 }
 
 // migrate makes the source's current agent migrate the guest.
-func (w *world) migrate(ctx context.Context) {
+func (w *simCluster) migrate(ctx context.Context) {
 	m := w.nodes[nodeA]
 	w.mu.Lock()
 	a := m.agent
@@ -519,7 +520,7 @@ func (w *world) migrate(ctx context.Context) {
 }
 
 // manage is the HA manager on the third node. It fences unresponsive nodes and recovers their guest on a live one.
-func (w *world) manage() {
+func (w *simCluster) manage() {
 	defer w.wg.Done()
 	for w.ctx.Err() == nil {
 		wait.Sleep(w.ctx, 500*time.Millisecond)
@@ -529,7 +530,7 @@ func (w *world) manage() {
 	}
 }
 
-func (w *world) checkNode(name string) {
+func (w *simCluster) checkNode(name string) {
 	w.mu.Lock()
 	isolatedAt := w.nodes[name].isolatedAt
 	w.mu.Unlock()
@@ -548,7 +549,7 @@ func (w *world) checkNode(name string) {
 	}
 }
 
-func (w *world) write(kv store.KV, v any) {
+func (w *simCluster) write(kv store.KV, v any) {
 	b, _ := json.Marshal(v)
 	_, _ = w.managerStore.Txn(w.ctx, store.Txn{
 		If:   []store.Cond{{Key: kv.Key, Revision: kv.ModRevision}},
@@ -556,7 +557,7 @@ func (w *world) write(kv store.KV, v any) {
 	})
 }
 
-func (w *world) takeOver(d Deps, from string) {
+func (w *simCluster) takeOver(d Deps, from string) {
 	if w.disks != nil {
 		return // no other node could start it
 	}
@@ -577,14 +578,14 @@ func (w *world) takeOver(d Deps, from string) {
 	})
 }
 
-// close ends the world and waits for all of it.
-func (w *world) close() {
-	w.lab.SetHook(nil)
+// close stops the simulated cluster and waits for its goroutines.
+func (w *simCluster) close() {
+	w.qemus.SetHook(nil)
 	for _, m := range w.nodes {
 		m.currentAgent().kill()
 	}
 	w.end()
-	w.lab.Close()
+	w.qemus.Close()
 	w.wg.Wait()
 	for _, m := range w.nodes {
 		_ = m.store.Close()
@@ -592,16 +593,16 @@ func (w *world) close() {
 	_ = w.managerStore.Close()
 }
 
-// verify checks the world's final state. reboots says whether the fault may cost the guest its memory.
-func (w *world) verify(reboots bool) error {
-	if v := w.lab.Violations(); len(v) > 0 {
+// verify checks the cluster's final state. reboots says whether the fault may cost the guest its memory.
+func (w *simCluster) verify(reboots bool) error {
+	if v := w.qemus.Violations(); len(v) > 0 {
 		return fmt.Errorf("two writers: %q", v)
 	}
-	if r := w.lab.Running(); len(r) != 1 {
-		return fmt.Errorf("running at the end: %q, alive %q", r, w.lab.Alive())
+	if r := w.qemus.Running(); len(r) != 1 {
+		return fmt.Errorf("running at the end: %q, alive %q", r, w.qemus.Alive())
 	}
-	if a := w.lab.Alive(); len(a) != 1 {
-		return fmt.Errorf("processes left over: %q, running %q", a, w.lab.Running())
+	if a := w.qemus.Alive(); len(a) != 1 {
+		return fmt.Errorf("processes left over: %q, running %q", a, w.qemus.Running())
 	}
 	if w.booted() > 1 && !reboots {
 		return errors.New("the guest was rebooted")
@@ -610,10 +611,10 @@ func (w *world) verify(reboots bool) error {
 		store.Local); !errors.Is(err, store.ErrNotFound) {
 		return fmt.Errorf("the intent is left over: %w", err)
 	}
-	if h := w.lab.MissingMemory(); len(h) > 0 {
+	if h := w.qemus.MissingMemory(); len(h) > 0 {
 		return fmt.Errorf("memory is permanently missing on %q", h)
 	}
-	owner := w.lab.Running()[0]
+	owner := w.qemus.Running()[0]
 	if w.nodes[owner].process().isStale() {
 		return fmt.Errorf("the guest runs on %s without refreshed images", owner)
 	}
@@ -635,14 +636,14 @@ func (w *world) verify(reboots bool) error {
 }
 
 // booted returns how often the guest has booted, including the first time.
-func (w *world) booted() int {
+func (w *simCluster) booted() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.boots
 }
 
 // injectAt runs f at a point.
-func (w *world) injectAt(point string, f func()) {
+func (w *simCluster) injectAt(point string, f func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.count = map[string]int{}
@@ -650,7 +651,7 @@ func (w *world) injectAt(point string, f func()) {
 }
 
 // logged reports whether a line of the log contains text.
-func (w *world) logged(text string) bool {
+func (w *simCluster) logged(text string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.ContainsFunc(w.lines, func(l string) bool { return strings.Contains(l, text) })
@@ -668,11 +669,11 @@ func (m *machine) currentAgent() *agent {
 	return m.agent
 }
 
-// trace returns the history of the world, for the message of a failed test.
-func (w *world) trace() string {
+// trace returns the history of the simulation, for the message of a failed test.
+func (w *simCluster) trace() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return fmt.Sprintf("lab %q\nlog %q\npoints %q", w.lab.Log(), w.lines, w.points[max(0, len(w.points)-60):])
+	return fmt.Sprintf("lab %q\nlog %q\npoints %q", w.qemus.Log(), w.lines, w.points[max(0, len(w.points)-60):])
 }
 
 // memStates is a StateStore in memory.

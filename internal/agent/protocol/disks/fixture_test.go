@@ -23,9 +23,9 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// bench runs the service on real storages and real QEMUs, with the configurations in memory. Its guests run only their
-// firmware.
-type bench struct {
+// fixture runs the service on real storages and real QEMUs, with the configurations in memory. Its guests run only
+// their firmware.
+type fixture struct {
 	*disks.Service
 	t        *testing.T
 	dir      string
@@ -35,13 +35,14 @@ type bench struct {
 	mu      sync.Mutex
 	files   map[model.VMID]string
 	running map[model.VMID]*qemu.Process
-	// fail is called before each write of a configuration.
-	fail func(what string) error
-	// dies is the write before or after which the agent dies once, such as "before record the new virtio0 volume".
-	dies string
+	// beforeWrite is called before each write of a configuration.
+	beforeWrite func(what string) error
+	// crashAt is the write before or after which the agent (the per-node daemon) crashes once, such as "before record
+	// the new virtio0 volume".
+	crashAt string
 }
 
-func (b *bench) userOf(volume string, except model.VMID) string {
+func (b *fixture) userOf(volume string, except model.VMID) string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for id, text := range b.files {
@@ -52,7 +53,7 @@ func (b *bench) userOf(volume string, except model.VMID) string {
 	return ""
 }
 
-func newBench(t *testing.T) *bench {
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	if !testutil.Privileged() {
 		t.Skip("needs root")
@@ -67,7 +68,7 @@ func newBench(t *testing.T) *bench {
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &bench{
+	b := &fixture{
 		t: t, dir: root, cgroups: cgroupRoot(t), storages: map[string]storage.Driver{}, files: map[model.VMID]string{},
 		running: map[model.VMID]*qemu.Process{},
 	}
@@ -122,7 +123,7 @@ func cgroupRoot(t *testing.T) string {
 }
 
 // guest creates a guest with a disk of 1 MiB on the storage nas for each format. The first bytes of each are 1.
-func (b *bench) guest(id model.VMID, formats ...storage.Format) {
+func (b *fixture) guest(id model.VMID, formats ...storage.Format) {
 	b.t.Helper()
 	text := "memory: 32\nname: web\nnet0: virtio=BC:24:11:00:00:AA,bridge=vmbr0\n"
 	for i, f := range formats {
@@ -139,7 +140,7 @@ func (b *bench) guest(id model.VMID, formats ...storage.Format) {
 }
 
 // conf returns a guest's current configuration.
-func (b *bench) conf(id model.VMID) *pveconf.Guest {
+func (b *fixture) conf(id model.VMID) *pveconf.Guest {
 	b.t.Helper()
 	conf, err := b.Read(b.t.Context(), id)
 	if err != nil {
@@ -148,7 +149,7 @@ func (b *bench) conf(id model.VMID) *pveconf.Guest {
 	return conf
 }
 
-func (b *bench) path(volume string) (string, storage.Format) {
+func (b *fixture) path(volume string) (string, storage.Format) {
 	b.t.Helper()
 	name, _, _ := strings.Cut(volume, ":")
 	path, format, err := b.storages[name].File(b.t.Context(), volume)
@@ -159,7 +160,7 @@ func (b *bench) path(volume string) (string, storage.Format) {
 }
 
 // write fills the beginning of each disk with a byte, as the guest would.
-func (b *bench) write(id model.VMID, value int) {
+func (b *fixture) write(id model.VMID, value int) {
 	b.t.Helper()
 	for i, d := range b.conf(id).OwnDisks() {
 		command := fmt.Sprintf("write -P %d 0 64k", value+i)
@@ -178,7 +179,7 @@ func (b *bench) write(id model.VMID, value int) {
 	}
 }
 
-func (b *bench) io(path string, format storage.Format, command string) {
+func (b *fixture) io(path string, format storage.Format, command string) {
 	b.t.Helper()
 	out, err := exec.CommandContext(b.t.Context(), "qemu-io", "-f", string(format), "-c", command,
 		path).CombinedOutput()
@@ -187,8 +188,8 @@ func (b *bench) io(path string, format storage.Format, command string) {
 	}
 }
 
-// holds checks what write wrote. The guest must be stopped.
-func (b *bench) holds(id model.VMID, value int) {
+// wantContent checks that each disk begins with the byte value, as write leaves it. The guest must be stopped.
+func (b *fixture) wantContent(id model.VMID, value int) {
 	b.t.Helper()
 	for i, d := range b.conf(id).OwnDisks() {
 		path, format := b.path(d.Value)
@@ -196,27 +197,27 @@ func (b *bench) holds(id model.VMID, value int) {
 	}
 }
 
-func (b *bench) must(err error) {
+func (b *fixture) must(err error) {
 	b.t.Helper()
 	if err != nil {
 		b.t.Fatal(err)
 	}
 }
 
-func (b *bench) process(id model.VMID) *qemu.Process {
+func (b *fixture) process(id model.VMID) *qemu.Process {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.running[id]
 }
 
 // start boots a guest.
-func (b *bench) start(id model.VMID) {
+func (b *fixture) start(id model.VMID) {
 	b.t.Helper()
 	b.must(b.Start(b.t.Context(), id, nil, b.t.Logf))
 }
 
-// adopt makes a new agent adopt a running guest.
-func (b *bench) adopt(id model.VMID) {
+// adopt reattaches to a running guest, as a restarted agent does.
+func (b *fixture) adopt(id model.VMID) {
 	b.t.Helper()
 	b.must(b.process(id).Close())
 	p, err := qemu.Adopt(b.t.Context(), filepath.Join(b.dir, "run"), id)
@@ -227,12 +228,12 @@ func (b *bench) adopt(id model.VMID) {
 }
 
 // stop stops a guest as a user would.
-func (b *bench) stop(id model.VMID) {
+func (b *fixture) stop(id model.VMID) {
 	b.t.Helper()
-	b.must(running{b, id, b.process(id)}.End(b.t.Context()))
+	b.must(runningProcess{b, id, b.process(id)}.End(b.t.Context()))
 }
 
-func (b *bench) stopAll() {
+func (b *fixture) stopAll() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -245,7 +246,7 @@ func (b *bench) stopAll() {
 }
 
 // Read implements disks.Files.
-func (b *bench) Read(_ context.Context, id model.VMID) (*pveconf.Guest, error) {
+func (b *fixture) Read(_ context.Context, id model.VMID) (*pveconf.Guest, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	text, ok := b.files[id]
@@ -259,11 +260,11 @@ func (b *bench) Read(_ context.Context, id model.VMID) (*pveconf.Guest, error) {
 }
 
 // Edit implements disks.Files.
-func (b *bench) Edit(ctx context.Context, id model.VMID, what string, f func(*pveconf.Guest) error) error {
-	b.perhapsDie("before " + what)
-	defer b.perhapsDie("after " + what)
-	if b.fail != nil {
-		if err := b.fail(what); err != nil {
+func (b *fixture) Edit(ctx context.Context, id model.VMID, what string, f func(*pveconf.Guest) error) error {
+	b.maybeCrash("before " + what)
+	defer b.maybeCrash("after " + what)
+	if b.beforeWrite != nil {
+		if err := b.beforeWrite(what); err != nil {
 			return err
 		}
 	}
@@ -280,15 +281,15 @@ func (b *bench) Edit(ctx context.Context, id model.VMID, what string, f func(*pv
 	return nil
 }
 
-func (b *bench) perhapsDie(now string) {
-	if b.dies != "" && strings.HasPrefix(now, b.dies) {
-		b.dies = ""
+func (b *fixture) maybeCrash(now string) {
+	if b.crashAt != "" && strings.HasPrefix(now, b.crashAt) {
+		b.crashAt = ""
 		panic("the agent dies " + now)
 	}
 }
 
 // Create implements disks.Files.
-func (b *bench) Create(_ context.Context, id, _ model.VMID, conf *pveconf.Guest, _ string) error {
+func (b *fixture) Create(_ context.Context, id, _ model.VMID, conf *pveconf.Guest, _ string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if _, ok := b.files[id]; ok {
@@ -299,7 +300,7 @@ func (b *bench) Create(_ context.Context, id, _ model.VMID, conf *pveconf.Guest,
 }
 
 // Remove implements disks.Files.
-func (b *bench) Remove(_ context.Context, id model.VMID) error {
+func (b *fixture) Remove(_ context.Context, id model.VMID) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.files, id)
@@ -307,15 +308,15 @@ func (b *bench) Remove(_ context.Context, id model.VMID) error {
 }
 
 // Process implements disks.Guests.
-func (b *bench) Process(id model.VMID) (disks.Process, error) {
+func (b *fixture) Process(id model.VMID) (disks.Process, error) {
 	if p := b.process(id); p != nil {
-		return running{b, id, p}, nil
+		return runningProcess{b, id, p}, nil
 	}
 	return nil, nil
 }
 
 // Start implements disks.Guests.
-func (b *bench) Start(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf disks.Logf) error {
+func (b *fixture) Start(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf disks.Logf) error {
 	conf, err := b.Read(ctx, id)
 	if err != nil {
 		return err
@@ -344,27 +345,27 @@ func (b *bench) Start(ctx context.Context, id model.VMID, from *pveconf.SavedMem
 	if from == nil {
 		return nil
 	}
-	if err := b.Load(ctx, running{b, id, p}, *from, logf); err != nil {
+	if err := b.Load(ctx, runningProcess{b, id, p}, *from, logf); err != nil {
 		return err
 	}
 	return p.Continue(ctx)
 }
 
-type running struct {
-	b  *bench
+type runningProcess struct {
+	b  *fixture
 	id model.VMID
 	*qemu.Process
 }
 
 // End implements disks.Process.
-func (r running) End(ctx context.Context) error {
+func (r runningProcess) End(ctx context.Context) error {
 	r.b.mu.Lock()
 	delete(r.b.running, r.id)
 	r.b.mu.Unlock()
 	return errors.Join(r.Quit(ctx), r.Cleanup(), r.Close())
 }
 
-type resolver struct{ b *bench }
+type resolver struct{ b *fixture }
 
 func (r resolver) File(ctx context.Context, volid string) (string, storage.Format, error) {
 	name, _, _ := strings.Cut(volid, ":")
@@ -383,4 +384,4 @@ func (r resolver) Machine(ctx context.Context, name string) (string, error) {
 }
 
 // Guard implements disks.Guests.
-func (b *bench) Guard(context.Context, model.VMID) error { return nil }
+func (b *fixture) Guard(context.Context, model.VMID) error { return nil }
