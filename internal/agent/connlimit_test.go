@@ -75,7 +75,7 @@ func TestIdleConnectionsDoNotLockOutClients(t *testing.T) {
 			closed.Add(1)
 		}()
 	}
-	testutil.Eventually(t, "the excess is closed", func() bool {
+	testutil.Eventually(t, "the excess connections are closed", func() bool {
 		return len(silent)-int(closed.Load()) <= agent.MaxIdle
 	})
 }
@@ -103,13 +103,13 @@ func TestNodeRecordsEvents(t *testing.T) {
 	n.Put(model.GuestConfigKey("n2", 100), "name: web\n")
 	if got, _, _ := n.Member.Backend.Events.Since(before); len(got) != 1 || got[0].Kind != api.EventGuest ||
 		got[0].Node != "n2" {
-		t.Errorf("it remembers %+v", got)
+		t.Errorf("the recorded events are %+v", got)
 	}
 	n.Close()
 	select {
 	case <-n.Member.Backend.Events.Done():
 	default:
-		t.Error("who follows would keep the node from ending")
+		t.Error("an event subscriber would keep the node from stopping")
 	}
 }
 

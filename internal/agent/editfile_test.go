@@ -105,7 +105,7 @@ func TestConfigUpdateRequiresMatchingDigest(t *testing.T) {
 		}
 	}
 	if got := n.Get(key); got != before {
-		t.Errorf("a refused change made it\n%s", got)
+		t.Errorf("after a refused change, the file is\n%s", got)
 	}
 	testutil.Must(t, n.Set("", "", "cores", "8"))
 }
@@ -137,7 +137,7 @@ func TestVolumeAppearsOnlyOnceInGuestConfig(t *testing.T) {
 	testutil.Must(t, n.Set("", "virtio0"))
 	testutil.Must(t, n.Set("", "", "scsi1", "nas:100/a.raw,discard=on"))
 	if got := n.Get(key); got != "scsi1: nas:100/a.raw,discard=on\n" {
-		t.Errorf("attached again it is\n%s", got)
+		t.Errorf("after reattaching the disk, the file is\n%s", got)
 	}
 	err := n.Set("", "", "virtio0", "nas:100/a.raw")
 	testutil.WantError(t, err, model.ErrInvalid,
@@ -145,11 +145,11 @@ func TestVolumeAppearsOnlyOnceInGuestConfig(t *testing.T) {
 	other := n.Allocate("nas", 100)
 	testutil.Must(t, n.Set("", "", "scsi1", other))
 	if got := n.Get(key); got != "scsi1: "+other+",size=1M\nunused0: nas:100/a.raw\n" {
-		t.Errorf("with another volume it is\n%s", got)
+		t.Errorf("with another volume, the file is\n%s", got)
 	}
 	testutil.Must(t, n.Set("", "", "scsi1", other+",ro=1"))
 	if got := n.Get(key); got != "scsi1: "+other+",ro=1,size=1M\nunused0: nas:100/a.raw\n" {
-		t.Errorf("with another option it is\n%s", got)
+		t.Errorf("with another option, the file is\n%s", got)
 	}
 	volume := n.Allocate("nas", 200)
 	if err := n.Create(200, "virtio0", volume, "virtio1", volume); !errors.Is(err, model.ErrInvalid) {
@@ -214,13 +214,13 @@ func TestAConfigurationThatCannotBeReadIsReportedWithItsLine(t *testing.T) {
 		}
 	}
 	if n.Get(state.HAResourcesKey) != "\nvm: 7\n" {
-		t.Error("a file that cannot be read was written over")
+		t.Error("an unparsable file was overwritten")
 	}
 }
 
 func TestAGuestHasOneOperationAtATime(t *testing.T) {
-	told := 0
-	l := guest.NewLocks(guest.LocksDeps{Released: func() { told++ }})
+	releases := 0
+	l := guest.NewLocks(guest.LocksDeps{Released: func() { releases++ }})
 	unlock, err := l.TryLock(100, "start")
 	testutil.Must(t, err)
 	_, err = l.TryLock(100, "stop")
@@ -232,8 +232,8 @@ func TestAGuestHasOneOperationAtATime(t *testing.T) {
 	}
 	unlock()
 	other()
-	if _, err := l.TryLock(100, "stop"); err != nil || told != 2 {
-		t.Errorf("after both ended: %v, told %d times", err, told)
+	if _, err := l.TryLock(100, "stop"); err != nil || releases != 2 {
+		t.Errorf("after both unlocks: %v, Released was called %d times", err, releases)
 	}
 }
 

@@ -259,7 +259,7 @@ func TestOneOfTwoConcurrentJoinsMustRetry(t *testing.T) {
 	reply, err := n.Member.Membership.Admit(t.Context(), requests[loser], now)
 	testutil.Must(t, err)
 	if reply.Node.ID != 3 {
-		t.Errorf("started over, the second node has the number %d, want 3", reply.Node.ID)
+		t.Errorf("after its retry, the second node has the ID %d, want 3", reply.Node.ID)
 	}
 }
 
@@ -277,7 +277,7 @@ func TestJoinRefusedByStoreIsRolledBack(t *testing.T) {
 	}
 	n.Store.SetAddErr(nil)
 	if _, err := n.Member.Membership.Admit(t.Context(), r, now); err != nil {
-		t.Errorf("the key that was given back is refused: %v", err)
+		t.Errorf("the join key is refused after the rollback: %v", err)
 	}
 }
 
@@ -307,8 +307,8 @@ func TestJoinIsRolledBackIfMemberStopsBeforePromotion(t *testing.T) {
 	n.Member.Cancel()
 	testutil.Eventually(t, "the join is rolled back", func() bool {
 		d := n.Dump()
-		_, there := d.Keys[model.NodePrefix+"n2"]
-		return !there && len(d.Members) == 1
+		_, exists := d.Keys[model.NodePrefix+"n2"]
+		return !exists && len(d.Members) == 1
 	})
 }
 
@@ -335,7 +335,7 @@ func TestNodeWithoutRecordCanBeRemovedFromStore(t *testing.T) {
 		t.Errorf("the store still has %v", members)
 	}
 	if err := n.Agent.Remove(t.Context(), "n9"); !errors.Is(err, model.ErrNotFound) {
-		t.Errorf("a node that never was: %v", err)
+		t.Errorf("removing an unknown node: %v", err)
 	}
 }
 
@@ -362,7 +362,7 @@ func TestLeaveRequiresNoGuestsOrOperations(t *testing.T) {
 	testutil.Must(t, err)
 	before = n.Dump()
 	if err := leave(); !errors.Is(err, model.ErrBusy) {
-		t.Errorf("with a guest in hand: %v", err)
+		t.Errorf("leaving while a guest is locked: %v", err)
 	}
 	if diff := cmp.Diff(before, n.Dump()); diff != "" {
 		t.Error(diff)
@@ -375,10 +375,10 @@ func TestLeaveRequiresNoGuestsOrOperations(t *testing.T) {
 	n.Closed = true
 	if members, _ := n.Store.Members(t.Context()); len(members) != 0 || n.Get(model.NodePrefix+"n1") != "" ||
 		n.Get(model.NodePrefix+"n2") == "" {
-		t.Errorf("after it: %v, %v", members, n.Dump().Keys)
+		t.Errorf("after the leave: members %v, keys %v", members, n.Dump().Keys)
 	}
 	if len(g.Calls("fence")) == 0 {
-		t.Error("the guard still has what was protected here")
+		t.Error("the guard (self-fencing daemon) was not told to kill the HA-managed guests")
 	}
 	if _, err := n.Agent.Member(); !errors.Is(err, model.ErrUnavailable) {
 		t.Errorf("the node still is a member: %v", err)
@@ -455,6 +455,6 @@ func TestStartingMemberIsNotTreatedAsFreshNode(t *testing.T) {
 		t.Errorf("the store's data: %v", err)
 	}
 	if n := a.Examine(t.Context()); !n.Starting || !n.Member {
-		t.Errorf("it is examined as %+v", n)
+		t.Errorf("doctor reports %+v", n)
 	}
 }

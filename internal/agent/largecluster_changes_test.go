@@ -70,7 +70,7 @@ func TestCachedResourceListEqualsFreshOne(t *testing.T) {
 				t.Fatalf("seed %d, step %d: %s sees after %s (-fresh +cached):\n%s", seed, step, user, what, diff)
 			}
 			if diff := cmp.Diff(c.permittedGuests(user), vmids(got)); diff != "" {
-				t.Fatalf("seed %d, step %d: %s may not see after %s what he does (-may +sees):\n%s",
+				t.Fatalf("seed %d, step %d: the guests that %s sees after %s (-permitted +listed):\n%s",
 					seed, step, user, what, diff)
 			}
 		}
@@ -202,7 +202,7 @@ func (c *changingCluster) listedGuests(h http.Handler, user, encoding string) []
 	b, err := io.ReadAll(body)
 	testutil.Must(c.T, err)
 	if w.Code != http.StatusOK || w.Body.Len() > 0 {
-		c.T.Fatalf("the answer is %d %s, and %d bytes are behind it", w.Code, b, w.Body.Len())
+		c.T.Fatalf("the response is %d %s, followed by %d more bytes", w.Code, b, w.Body.Len())
 	}
 	var answer struct{ Data []json.RawMessage }
 	testutil.Must(c.T, json.Unmarshal(b, &answer))

@@ -45,11 +45,11 @@ func awaitLeft(n *agenttest.Node) {
 	n.Closed = true
 	d := n.Dump()
 	for _, key := range []string{model.NodePrefix + "n1", model.LivePrefix + "n1"} {
-		if v, there := d.Keys[key]; there {
+		if v, exists := d.Keys[key]; exists {
 			n.T.Errorf("%s is left: %s", key, v)
 		}
 	}
-	if _, there := d.Keys[model.NodePrefix+"n2"]; !there || len(d.Members) != 1 || d.Members[0].Name != "n2" {
+	if _, exists := d.Keys[model.NodePrefix+"n2"]; !exists || len(d.Members) != 1 || d.Members[0].Name != "n2" {
 		n.T.Errorf("the others have %v, the store's members are %v", d.Keys, d.Members)
 	}
 	if _, err := os.Stat(n.Paths.Membership()); !errors.Is(err, os.ErrNotExist) {
@@ -127,7 +127,7 @@ func TestGuestArrivingDuringLeaveCancelsIt(t *testing.T) {
 	n.Sync()
 	if n.Member.Membership.Writable() != nil || n.Member.MigrationTarget.Leaving.Load() ||
 		n.Agent.Current.Load() == nil {
-		t.Errorf("it is not the member that it was: %v", n.Member.Membership.Writable())
+		t.Errorf("the node did not return to normal membership: %v", n.Member.Membership.Writable())
 	}
 }
 
@@ -203,7 +203,7 @@ func TestVoteOfEarlierMembershipDoesNotCount(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
 	if err := n.Member.Membership.AwaitVote(ctx); err == nil {
-		t.Error("the node took its old record for its vote")
+		t.Error("the node accepted the vote in the record of its earlier membership")
 	}
 	old.MemberID = n.Store.MemberID()
 	n.Put(model.NodePrefix+"n1", string(state.MustJSON(old)))
@@ -234,7 +234,7 @@ func TestRemovedNodeReportsRemovalRatherThanLeave(t *testing.T) {
 	close(n.Store.Removed)
 	outcome, err := n.Member.Membership.CompleteLeave(t.Context())
 	if outcome != membership.Removed || err != nil {
-		t.Errorf("it says that it %s, %v", outcome, err)
+		t.Errorf("the outcome is %s, %v", outcome, err)
 	}
 }
 
@@ -252,7 +252,7 @@ func TestLeaveIsRefusedIfItWouldBreakQuorum(t *testing.T) {
 	const refusal = "n1 remains a member, because the cluster would lose quorum without it: the votes of other nodes " +
 		"are missing (n3); bring them back online, or remove them with `sauh cluster remove NODE`, then try again"
 	n, up := newMemberOfThree(t)
-	stays := func() {
+	wantStillMember := func() {
 		t.Helper()
 		testutil.WantError(t, n.Agent.Leave(t.Context(), ""), model.ErrBusy, refusal)
 		n.Sync()
@@ -260,11 +260,11 @@ func TestLeaveIsRefusedIfItWouldBreakQuorum(t *testing.T) {
 			t.Errorf("the node is still leaving: %v", err)
 		}
 	}
-	stays()
+	wantStillMember()
 
 	up.Store(true) // n3 stops while n1 is being marked as leaving
 	n.Store.OnTxn(func(store.Txn) error { up.Store(false); return nil })
-	stays()
+	wantStillMember()
 
 	testutil.Must(t, n.Agent.Remove(t.Context(), "n3"))
 	n.Sync()

@@ -113,8 +113,8 @@ func TestNodeLeavesOldClusterAfterRestoreAndMustRejoin(t *testing.T) {
 		t.Errorf("after a restore at %s: %s", started, text)
 	}
 	n2.join(n1)
-	if rivals := testutil.Value(n1.agent.Member())(t).Generation.Rivals(); len(rivals) > 0 {
-		t.Errorf("%v count as members of another generation", rivals)
+	if others := testutil.Value(n1.agent.Member())(t).Generation.Rivals(); len(others) > 0 {
+		t.Errorf("%v count as members of another generation", others)
 	}
 	if err := n2.CreateCluster(ctx, api.CreateClusterRequest{Name: "two"}); err == nil ||
 		!strings.Contains(err.Error(), "cluster leave") {

@@ -13,10 +13,10 @@ import (
 
 // A simulated live migration copies for 61 ms, and then switches over in 7 ms.
 func TestHAManagedVMSurvivesAPowerLossAtAnyPointOfItsMigration(t *testing.T) {
-	cuts := []time.Duration{1, 30, 63, 67, 69, 200}
+	powerLossTimes := []time.Duration{1, 30, 63, 67, 69, 200}
 	for _, l := range []layout{onShared, synchronous} {
 		for _, victim := range []string{"n1", "n2"} {
-			for _, after := range cuts {
+			for _, after := range powerLossTimes {
 				t.Run(fmt.Sprintf("%s/%s after %d ms", l, victim, after), func(t *testing.T) {
 					t.Parallel()
 					withVM(t, l, func(t *testing.T, c *clustertest.Cluster, g *guest) {

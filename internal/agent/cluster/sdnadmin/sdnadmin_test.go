@@ -54,7 +54,7 @@ func TestConcurrentRequestsShareNoSubnetOrTag(t *testing.T) {
 	other.Store = n.Other
 	const each = 8
 	var wg sync.WaitGroup
-	rivals := make([]error, each)
+	errs := make([]error, each)
 	for i := range each {
 		s := []*sdnadmin.Service{local, other}[i%2]
 		wg.Go(func() {
@@ -62,10 +62,10 @@ func TestConcurrentRequestsShareNoSubnetOrTag(t *testing.T) {
 				t.Error(err)
 			}
 		})
-		wg.Go(func() { rivals[i] = create(t, s, fmt.Sprint("rival", i), fmt.Sprint("10.50.0.0/", 16+i)) })
+		wg.Go(func() { errs[i] = create(t, s, fmt.Sprint("rival", i), fmt.Sprint("10.50.0.0/", 16+i)) })
 	}
 	wg.Wait()
-	refused := slices.DeleteFunc(rivals, func(err error) bool { return !errors.Is(err, model.ErrInvalid) })
+	refused := slices.DeleteFunc(errs, func(err error) bool { return !errors.Is(err, model.ErrInvalid) })
 	if len(refused) != each-1 {
 		t.Errorf("refused %v, want all but one", refused)
 	}

@@ -82,7 +82,7 @@ func TestAVolumeIsCopiedUnderANewName(t *testing.T) {
 func TestAVolumeIsCopiedToAnotherNode(t *testing.T) {
 	n, _ := nodeWithClaim(t)
 	other := agenttest.NewNode(t)
-	there := other.Storage("own", "")
+	otherDir := other.Storage("own", "")
 	files := storages.NewFiles(storages.FilesDeps{
 		Storages: n.Member.Storages, Tasks: n.Agent.Tasks,
 		Peers: n.Receiver(func(w http.ResponseWriter, r *http.Request) {
@@ -98,14 +98,14 @@ func TestAVolumeIsCopiedToAnotherNode(t *testing.T) {
 		return n.Run(files.CopyVolume(t.Context(), api.VolumeCopy{Volume: claim, Target: target, TargetNode: "n2"}))
 	}
 	testutil.Must(t, send(claim))
-	wantData(t, fileOf(there, claim))
+	wantData(t, fileOf(otherDir, claim))
 	if err := send(claim); err == nil || !strings.Contains(err.Error(), "already exists") {
 		t.Errorf("a second copy: %v", err)
 	}
 
 	const converted = "own:9999/vm-9999-b.qcow2"
 	testutil.Must(t, send(converted))
-	f := testutil.Value(os.Open(fileOf(there, converted)))(t)
+	f := testutil.Value(os.Open(fileOf(otherDir, converted)))(t)
 	defer f.Close()
 	if h, err := storage.ReadHeader(f); !h.IsQCOW2 || h.Size != 4096 {
 		t.Errorf("the converted copy has the header %+v: %v", h, err)

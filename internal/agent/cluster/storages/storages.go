@@ -544,7 +544,7 @@ func (s *Service) checkOwnDirectory(ctx context.Context, add pveconf.Storage, al
 		if x.ID == add.ID || x.Path == add.Path { // checkDistinct handles equal paths
 			continue
 		}
-		if there := stat(x); there != nil && os.SameFile(here, there) {
+		if otherDir := stat(x); otherDir != nil && os.SameFile(here, otherDir) {
 			return model.Invalidf("path",
 				"%s is the same directory as %s, which storage %s already uses; a volume cannot belong to two storages",
 				add.Path, x.Path, x.ID)
