@@ -7,8 +7,8 @@ import (
 	"path/filepath"
 )
 
-// SetAgentConfig sets keys of a node's agent.json to strings or booleans, and keeps the other keys. If that changed the
-// file, the node's agent must be restarted.
+// SetAgentConfig sets keys of a node's agent.json, the configuration of Sauh's per-node daemon, to strings or booleans,
+// and keeps the other keys. If that changed the file, the node's agent must be restarted.
 func (r *Lab) SetAgentConfig(node string, values map[string]any) (changed bool, err error) {
 	file := filepath.Join(nodesPath(r.dir), node, "etc", "agent.json")
 	text, err := os.ReadFile(file)

@@ -50,7 +50,8 @@ type BMCStatus struct {
 	Password    string   `json:"password"`
 }
 
-// controller is a node's BMC. It runs in the supervisor, has its own address, and serves Redfish and IPMI.
+// controller is a node's BMC. It runs in the supervisor (the lab's main process), has its own address, and serves
+// Redfish and IPMI.
 type controller struct {
 	node    *node
 	redfish *bmc.Redfish // holds the injected fault for both protocols

@@ -22,7 +22,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// tryFence runs in a node and uses the fence methods as an agent would. It prints the result of each.
+// tryFence runs in a node and uses the fence methods as Sauh's per-node daemon would. It prints the result of each;
+// "proof" means that the BMC confirmed that the power is off.
 func tryFence(what, node, password, timeout string) error {
 	text, err := io.ReadAll(os.Stdin)
 	if err != nil {

@@ -20,11 +20,11 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Lab is a client of a running lab. It keeps no connection and is safe for concurrent use. Methods that take a node
-// name return model.ErrNotFound for an unknown node.
+// Lab is a client of a running lab, a test cluster in namespaces on this host. It keeps no connection and is safe for
+// concurrent use. Methods that take a node name return model.ErrNotFound for an unknown node.
 type Lab struct {
 	name, dir, cgroup string
-	// started is the supervisor if this process started it, so that Down can reap it.
+	// started is the lab's main process (the supervisor) if this process started it, so that Down can reap it.
 	started *os.Process
 }
 

@@ -19,7 +19,8 @@ const (
 	MaxNodes = 32
 	// StateRoot is the default parent of a lab's directory.
 	StateRoot = "/var/lib/sauh-lab"
-	// SupervisorAddress is the lab's own address in the management network. Probes use it.
+	// SupervisorAddress is the address of the supervisor (the lab's main process) in the management network. Test
+	// clients connect to nodes and guests from it.
 	SupervisorAddress = "10.10.1.254"
 	// SupervisorName selects the lab's own namespaces in place of a node name.
 	SupervisorName = "room"
@@ -53,8 +54,9 @@ type Unit struct {
 	KeepChildren bool `json:"keep_rest,omitempty"`
 }
 
-// DefaultUnits returns the units of an installed node. The guard is never restarted: its watchdog resets the machine
-// instead. The guard's child process holds the watchdog open, and killing it would feed the watchdog once more.
+// DefaultUnits returns the units of an installed node: the guard (the self-fencing daemon) and the agent (the per-node
+// daemon). The guard is never restarted: its watchdog resets the machine instead. The guard's child process holds the
+// watchdog open, and killing it would feed the watchdog once more.
 func DefaultUnits() []Unit {
 	return []Unit{
 		{Name: "sauh-guard", Argv: []string{"sauh", "guard"}, KeepChildren: true},

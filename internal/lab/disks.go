@@ -20,8 +20,9 @@ const (
 // command that is meant for a node harms no disk if it is pasted into a shell of the host.
 func diskName(i int) string { return fmt.Sprintf("disk%d", i) }
 
-// attachDisks attaches the node's spare disks, and creates their files the first time. The supervisor holds the loop
-// devices open: they outlive the node's power cycles and end with the supervisor, however it ends.
+// attachDisks attaches the node's spare disks, and creates their files the first time. The supervisor (the lab's main
+// process) holds the loop devices open: they outlive the node's power cycles, and are detached when the supervisor
+// exits for any reason.
 func (n *node) attachDisks() error {
 	dir := filepath.Join(nodesPath(n.supervisor.config.Dir), n.name, "disks")
 	for i := range n.supervisor.config.Disks {

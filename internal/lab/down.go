@@ -17,8 +17,8 @@ import (
 const killTimeout = 30 * time.Second
 
 // Down removes the named lab: its processes, namespaces, cgroups and, unless keepData is set, its directory. It is
-// idempotent and needs no supervisor, so it also works after a crash. It returns descriptions of what it removed. Files
-// that do not belong to a lab are never removed.
+// idempotent and does not need the supervisor (the lab's main process), so it also works after a crash. It returns
+// descriptions of what it removed. Files that do not belong to a lab are never removed.
 func Down(ctx context.Context, name string, keepData bool) ([]string, error) {
 	if err := validateName(name); err != nil {
 		return nil, err

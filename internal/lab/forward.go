@@ -19,7 +19,8 @@ import (
 // APIPort is the port of a node's HTTPS API.
 const APIPort = 8006
 
-// FloatingAddress is the address in the management network that is reserved for the cluster address.
+// FloatingAddress is the address in the management network that is reserved for the cluster address, the API address
+// that moves between the nodes.
 const FloatingAddress = "10.10.1.250"
 
 const (
@@ -77,8 +78,9 @@ func (r *Lab) Forward(ctx context.Context, listeners Listeners) error {
 	return err
 }
 
-// forwarder runs in the supervisor. A socket stays in the network namespace in which it was created, so the forwarder
-// accepts on the host and dials in the lab. It relays bytes: TLS and websockets are end to end.
+// forwarder runs in the supervisor, the lab's main process. A socket stays in the network namespace in which it was
+// created, so the forwarder accepts on the host and dials in the lab. It relays bytes: TLS and websockets are end to
+// end.
 type forwarder struct {
 	mu        sync.Mutex
 	listeners []net.Listener // by node index; guarded by mu

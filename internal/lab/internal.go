@@ -11,9 +11,9 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Internal runs the subcommands of `sauh lab internal`, which the lab itself invokes: room DIR, init, exec DIR NODE
-// ARGV…, chassis DIR NODE WORDS…, zfs-fuse ARGS…, uplink. It returns the exit status. A test binary that creates labs
-// must call it from TestMain when its arguments start with "lab internal".
+// Internal runs the subcommands of `sauh lab internal`, which the lab itself invokes: room DIR (the lab's main
+// process), init, exec DIR NODE ARGV…, chassis DIR NODE WORDS…, zfs-fuse ARGS…, uplink. It returns the exit status. A
+// test binary that creates labs must call it from TestMain when its arguments start with "lab internal".
 func Internal(args []string) int {
 	command := ""
 	if len(args) > 0 {

@@ -25,8 +25,8 @@ const (
 	simTimeout = 10 * time.Second
 )
 
-// ipmiSim is the IPMI interface of a node's BMC: an ipmi_sim process whose chassis commands the supervisor executes.
-// Methods on a nil ipmiSim do nothing. It is not safe for concurrent use.
+// ipmiSim is the IPMI interface of a node's BMC: an ipmi_sim process whose chassis commands the supervisor (the lab's
+// main process) executes. Methods on a nil ipmiSim do nothing. It is not safe for concurrent use.
 type ipmiSim struct {
 	node     *node
 	program  string

@@ -97,9 +97,9 @@ func sortDrops(set map[Drop]bool) []Drop {
 
 func (d Drop) key() string { return string(d.Network) + " " + d.From + " " + d.To }
 
-// ruleset returns the nftables rules. The forward hook sees only traffic between ports, never the supervisor's own. A
-// one-way drop lets ARP pass; otherwise the other direction would fail when its neighbour entry expires, half a minute
-// later.
+// ruleset returns the nftables rules. The forward hook sees only traffic between ports, never that of the supervisor
+// (the lab's main process). A one-way drop lets ARP pass; otherwise the other direction would fail when its neighbour
+// entry expires, half a minute later.
 func ruleset(drops []Drop) string {
 	var b strings.Builder
 	b.WriteString("table bridge sauh\ndelete table bridge sauh\ntable bridge sauh {\n\tchain forward {\n")

@@ -71,7 +71,7 @@ type Status struct {
 	Name   string       `json:"name"`
 	Dir    string       `json:"dir"`
 	Cgroup string       `json:"cgroup"` // on the host
-	PID    int          `json:"pid"`    // the supervisor's, on the host
+	PID    int          `json:"pid"`    // of the supervisor (the lab's main process), on the host
 	Since  time.Time    `json:"since"`
 	Nodes  []NodeStatus `json:"nodes"`
 	Drops  []Drop       `json:"drops"`

@@ -88,7 +88,8 @@ func (u *units) run(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// stopTimeout is how long a unit may take to stop. It is the longest timeout in the unit files, the guard's.
+// stopTimeout is how long a unit may take to stop. It is the longest timeout in the unit files, that of sauh-guard (the
+// self-fencing daemon).
 const stopTimeout = 60 * time.Second
 
 // shutdown stops the units in reverse order, as systemd would, and then powers off (SIGTERM) or reboots (SIGINT).

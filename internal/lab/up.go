@@ -50,7 +50,8 @@ func Up(ctx context.Context, c Config) (*Lab, error) {
 		return nil, err
 	}
 	if c.runsAgents() {
-		// Probe the accelerator once for all nodes. If that fails, each agent probes it again and reports the error.
+		// Detect QEMU's accelerator once for all nodes. If that fails, each node's agent tries again and reports the
+		// error.
 		_, _ = qemu.ProbeAccel(ctx, image.DefaultCacheDir)
 	}
 	if err := r.start(ctx, c); err != nil {
@@ -123,7 +124,7 @@ func checkDir(dir string) (hadData bool, err error) {
 	return len(entries) > 0, nil
 }
 
-// start creates the directories and the cgroup, and starts the supervisor.
+// start creates the directories and the cgroup, and starts the supervisor (the lab's main process).
 func (r *Lab) start(ctx context.Context, c Config) error {
 	if err := sys.MakeCgroup(r.cgroup); errors.Is(err, fs.ErrExist) {
 		return model.Errorf(model.ErrExists, "lab %q already exists", c.Name)

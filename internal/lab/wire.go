@@ -16,8 +16,9 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Each connection carries one request and one response, each a line of JSON. The response to "exec" carries file
-// descriptors: the namespaces and the cgroup to enter. The request "forward" carries listening sockets.
+// Each connection to the supervisor (the lab's main process) carries one request and one response, each a line of JSON.
+// The response to "exec" carries file descriptors: the namespaces and the cgroup to enter. The request "forward"
+// carries listening sockets.
 
 type request struct {
 	Op        string      `json:"op"` // status, power, link, bmc, chassis, partition, heal, exec, forward, refresh

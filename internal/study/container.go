@@ -102,7 +102,7 @@ func (r *runner) overhead(ctx context.Context) error {
 }
 
 // recordOverhead records the memory growth per container. A category that has shrunk counts as 0, so that memory which
-// the agent happens to release cannot hide the memory of the helper processes.
+// the agent (Sauh's per-node daemon) happens to release cannot hide the memory of the helper processes.
 func recordOverhead(t *result.Trial, stopped, running testbed.Footprint, containers int) {
 	sum := 0.0
 	for metric, bytes := range map[string]int64{

@@ -45,7 +45,8 @@ func outputs() []string {
 	return append(report.Outputs(), result.File, "run.json", "probes", "logs")
 }
 
-// openStudy resumes the study in the output directory, or starts one. A preset replaces only a preset's results.
+// openStudy resumes the study in the output directory, or starts one. A preset (the demo or a benchmark) replaces only
+// the results of another preset.
 func openStudy(o Options) (*result.Study, error) {
 	settings := result.Settings{Quick: o.Quick, Runs: o.Runs, MemoryMiB: o.MemoryMiB}
 	if o.Image != "" {

@@ -14,7 +14,8 @@ import (
 )
 
 const (
-	// firstGroupSlot is the first slot for identical guests, beyond the slots that other experiments use.
+	// firstGroupSlot is the first guest slot (see [testbed.GuestSpec]) for identical guests, beyond the slots that
+	// other experiments use.
 	firstGroupSlot = 10
 	ksmMemoryMiB   = 256
 	drainMemoryMiB = 128

@@ -11,8 +11,9 @@ import (
 	"sauh.dev/sauh/internal/study/testbed"
 )
 
-// migrateWithParallelWrites runs one migration while both write verification workloads, the ledger and the integrity
-// workload, write to the guest. It then verifies the guest's disks.
+// migrateWithParallelWrites runs one migration while both write verification workloads write to the guest: the ledger
+// (sequential numbered records) and the integrity workload (parallel random writes). It then verifies the guest's
+// disks.
 func (r *runner) migrateWithParallelWrites(
 	ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial,
 ) error {

@@ -15,7 +15,8 @@ import (
 	"sauh.dev/sauh/internal/study/testbed"
 )
 
-// plan lists the experiments for a site in the order in which they run. Those that share a guest follow one another.
+// plan lists the experiments for a site (the lab or the user's cluster) in the order in which they run. Those that
+// share a guest follow one another.
 func plan(site testbed.Site, o Options) []result.Spec {
 	pick := func(full, quick int) int {
 		if o.Quick {
@@ -78,10 +79,12 @@ func plan(site testbed.Site, o Options) []result.Spec {
 		}
 	}
 	groupSize := pick(10, 3)
-	if o.Image != "" { // each cloud image guest needs four times the memory of a probe guest, and minutes to boot
+	// each cloud image guest needs four times the memory of the built-in test guest, and minutes to boot
+	if o.Image != "" {
 		groupSize = 3
 	}
-	// The integrity workload has experiments of its own, so that it does not affect the times of the others.
+	// The integrity workload (verified parallel disk writes) has experiments of its own, so that it does not affect the
+	// times of the others.
 	integrity := func(migration, recovery string, s result.Storage, container bool) {
 		spec := result.Spec{
 			Kind: result.Migration, Storage: s.Name, Container: container, Load: result.ParallelWrites,

@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// faultDuration is longer than the default lease, so a wrong failover or a second writer has time to appear.
+	// faultDuration is longer than a node's default HA lease, so a wrong failover or a second writer has time to
+	// appear.
 	faultDuration = 15 * time.Second
 	// watchMargin is how long the cluster is watched before the fault and after its repair.
 	watchMargin = 2 * time.Second
@@ -110,7 +111,7 @@ func (q *quorumTrial) run(ctx context.Context) (err error) {
 }
 
 // write attempts a configuration change on node. It sets the comment of the guest's HA resource, because a node writes
-// that to the store directly instead of forwarding the request.
+// that to etcd directly instead of forwarding the request.
 func (q *quorumTrial) write(ctx context.Context, node string) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()

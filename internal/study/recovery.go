@@ -78,7 +78,7 @@ func (r *runner) prepareFault(ctx context.Context, g *testbed.Guest) (string, er
 	if err != nil {
 		return "", err
 	}
-	// The random delay puts the fault at any point between two lease renewals.
+	// The random delay puts the fault at any point between two renewals of the node's HA lease.
 	delay := time.Second + rand.N(time.Second)
 	// a sync has just finished; spread the trials evenly over the interval until the next one
 	if g.Storage().Scheduled() {

@@ -24,7 +24,7 @@ type runner struct {
 	recorder        *testbed.Recorder
 	earlierSeconds  float64 // the study's running time before this run
 
-	testbed *testbed.Testbed // nil while the site is not started
+	testbed *testbed.Testbed // nil while the site (the lab or the user's cluster) is not started
 	// experiment and trial are the current ones; trial is nil between trials.
 	experiment       *result.Experiment
 	trial            *result.Trial
@@ -237,7 +237,8 @@ func (r *runner) guest(ctx context.Context) (*testbed.Guest, error) {
 	if r.preset.Bystander && e.InjectsFaults() {
 		spec.Slot, spec.SlowEcho = 1, true
 	} else if r.preset.Bystander && spec.Integrity {
-		// slot 2 is the baseline VM's; a separate guest ID is needed because the journal identifies ledgers by guest
+		// slot 2 is the baseline VM's; a separate guest ID is needed because the journal groups write verification
+		// results by guest
 		spec.Slot = 3
 	}
 	g, err := r.testbed.Guest(ctx, spec, e.Baseline && !e.Container)

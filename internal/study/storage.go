@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/study/testbed"
 )
 
-// cloneID is the guest that a preset clones in the lab.
+// cloneID is the ID of the clone that the storage benchmark creates in the lab.
 const cloneID model.VMID = 199
 
 // io has the guest benchmark its disk, and records what that costs the cluster, including the sync of a replica.

@@ -1,8 +1,9 @@
 // Package study runs experiments on a cluster: quorum under faults, live migration under load, HA recovery, storage
-// types, containers and KSM. It is `sauh study`; the demo and the benchmarks are presets of it.
+// types, containers and KSM. The cluster is either the user's own or the lab, a test cluster in namespaces on this
+// machine. The package implements `sauh study`; the demo and the benchmarks are presets of it.
 //
-// It plans, repeats and resumes. Package testbed provides guests and faults, result holds the figures, and report
-// presents them.
+// It plans, repeats and resumes experiments. Package testbed provides guests and faults, result holds the figures, and
+// report presents them.
 //
 // Invariant: the results are saved after every trial, and a failed trial is recorded and never repeated. Start reading
 // with [Run], then plan.go and runner.go.
@@ -36,7 +37,7 @@ type Options struct {
 	Only []string
 	// Storages are those to compare in the lab.
 	Storages []string
-	// Image is the path of a cloud image, and "" selects the probe guest.
+	// Image is the path of a cloud image, and "" selects the probe guest (the built-in test guest).
 	Image string
 	// MemoryMiB is the guest's memory; 0 selects a default for the image.
 	MemoryMiB int
@@ -63,7 +64,8 @@ type Preset struct {
 	Bystander bool
 	// LocalFilesGuest adds a [testbed.LocalFilesGuest] to the node that fails. That guest must be recovered too.
 	LocalFilesGuest bool
-	// OptionalBaseline makes a failure of the baseline VM a warning.
+	// OptionalBaseline makes a failure of the baseline VM, which is migrated with bare QMP commands for comparison, a
+	// warning.
 	OptionalBaseline bool
 	// AfterTrial, unless nil, is called after each trial with the directories of the lab nodes' logs.
 	AfterTrial func(run *journal.Run, logDirs []string)

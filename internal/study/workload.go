@@ -38,8 +38,9 @@ func (r *runner) startWorkload(ctx context.Context, g *testbed.Guest) (w *worklo
 		w.end = func(context.Context) error { return w.video.Stop() }
 	case result.Dirty:
 		w.end = func(ctx context.Context) error { return r.testbed.Dirty(ctx, g, 0, false) }
-		// The baseline's migration would never converge with incompressible data, so those experiments write
-		// compressible data. They also wait until the guest has dirtied its whole area once.
+		// The migration of the baseline VM, which runs without Sauh for comparison, would never converge with
+		// incompressible data, so those experiments write compressible data. They also wait until the guest has dirtied
+		// its whole area once.
 		if err = r.testbed.Dirty(ctx, g, e.DirtyMiBPS, !e.Baseline); err == nil && e.Baseline {
 			wait.Sleep(ctx, testbed.DirtyMiB*time.Second/time.Duration(e.DirtyMiBPS))
 			err = ctx.Err()

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// The targets.
+// The performance targets: the time of a backup relative to zstd and to restic, and the worker's peak memory.
 const (
 	maxTimesZstd        = 1.3
 	minFasterThanRestic = 5
@@ -23,7 +23,7 @@ const (
 )
 
 const (
-	// rounds alternate between Sauh and its baseline. The fastest of each counts.
+	// rounds is how often Sauh and the baseline tool are each timed, in turns. The fastest time of each counts.
 	rounds   = 2
 	device   = "drive-scsi0"
 	password = "benchmark"
@@ -100,7 +100,7 @@ func (p *target) measure(what string, operation func() error) time.Duration {
 	}
 	p.peakMiB = max(p.peakMiB, peak)
 	p.b.ReportMetric(p.peakMiB, "peak-MiB")
-	p.b.ReportMetric(0, "ns/op") // it would include the preparation
+	p.b.ReportMetric(0, "ns/op") // ns/op would include the preparation
 	return took
 }
 
@@ -109,14 +109,15 @@ func (p *target) reportMemory(kind string) {
 	figure.Of("backup/memory/"+kind, p.peakMiB, "MiB").Want(target, !p.b.Failed()).Report(p.b)
 }
 
-func mark(n int) string { return fmt.Sprint("backup-", n) }
+// backupID labels the nth backup, so that the next incremental backup can name it as its base.
+func backupID(n int) string { return fmt.Sprint("backup-", n) }
 
 func (p *target) backup(what string, e backup.Export) time.Duration {
 	p.backups++
 	r := backup.Request{
 		Type: backup.VM, VMID: 100, Time: time.Now().Add(time.Duration(p.backups) * time.Second),
 		Files:       map[string][]byte{backup.VMConfig: []byte("name: benchmark\n")},
-		Disks:       []backup.Disk{{Device: device, Mark: mark(p.backups)}},
+		Disks:       []backup.Disk{{Device: device, Mark: backupID(p.backups)}},
 		Exports:     map[string]backup.Export{device: e},
 		Compression: "zstd",
 	}
@@ -126,15 +127,16 @@ func (p *target) backup(what string, e backup.Export) time.Duration {
 	})
 }
 
-// full reads the disk as that of a stopped VM, through a qemu-nbd that counts as part of the worker.
+// full times a full backup. It reads the disk as that of a stopped VM, through a qemu-nbd that counts as part of the
+// backup worker.
 func (p *target) full() time.Duration {
 	return p.backup("full backup", backup.Export{Path: p.disk.raw, Format: "raw"})
 }
 
-// incremental changes the disk first.
+// incremental changes the disk, and then times an incremental backup.
 func (p *target) incremental() time.Duration {
 	p.disk.change(p.b)
-	e, stop := p.disk.serve(p.b, mark(p.backups))
+	e, stop := p.disk.serve(p.b, backupID(p.backups))
 	took := p.backup("incremental backup", e)
 	stop()
 	if !slices.Contains(p.latest.Incremental, device) {
@@ -168,7 +170,8 @@ func (p *target) compareWithZstd() {
 	for range figure.Runs(rounds) {
 		theirs = append(theirs, timed(func() { run(b, "zstd", "-1", p.disk.raw, "-o", compressed) }))
 		b.ReportMetric(float64(testutil.Value(os.Stat(compressed))(b).Size())/mib, "zstd-MiB")
-		testutil.Must(b, os.Remove(compressed)) // zstd does not flush it, and that must not delay the backup
+		// zstd does not flush the file, and its writeback must not delay the backup
+		testutil.Must(b, os.Remove(compressed))
 		ours = append(ours, p.full())
 	}
 	p.restore("archive")

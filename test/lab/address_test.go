@@ -25,19 +25,20 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// addressClient is a client of the cluster address, with one login and one pinned certificate.
+// addressClient is a client of the cluster address, the floating IP address of the API. It has one login and one pinned
+// certificate.
 type addressClient struct {
 	r      *testLab
 	client *client.Client
 }
 
-// hasAddress asks the node's kernel.
+// hasAddress reports whether the cluster address is configured in the node's kernel.
 func (r *testLab) hasAddress(node string) bool {
 	routes, _ := os.ReadFile(fmt.Sprintf("/proc/%d/net/fib_trie", r.initOf(node)))
 	return strings.Contains(string(routes), "-- "+lab.FloatingAddress+"\n")
 }
 
-// useAddress logs in at the cluster address. The test fails if two nodes ever have it.
+// useAddress logs in at the cluster address. The test fails if two nodes ever hold that address at once.
 func (r *testLab) useAddress() addressClient {
 	r.t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -45,7 +46,8 @@ func (r *testLab) useAddress() addressClient {
 	wg.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
 			holders := slices.DeleteFunc(slices.Clone(r.names), func(n string) bool { return !r.hasAddress(n) })
-			if len(holders) > 1 && r.hasAddress(holders[0]) { // it had it before and after the other one
+			// the first node held the address both before and after the second was seen with it
+			if len(holders) > 1 && r.hasAddress(holders[0]) {
 				r.t.Errorf("%s: %v have the cluster address", clock(), holders)
 				return
 			}
@@ -76,7 +78,7 @@ func fingerprintOf(cert *x509.Certificate) string {
 	return strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(cert.Raw)), " ", ":")
 }
 
-// holder returns the node that answers within the timeout.
+// holder returns the node that answers at the cluster address within the timeout.
 func (f addressClient) holder(timeout time.Duration) (string, error) {
 	st, err := f.client.ClusterStatus(f.r.ctx(timeout))
 	return st.Local, err

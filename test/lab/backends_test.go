@@ -25,8 +25,8 @@ func TestMigrationBetweenAllStorageBackEnds(t *testing.T) {
 	shared := map[string]bool{"nas": true, "fast": true, "vms": true}
 	g, source, target, from := r.Guest(155).On("n1"), "n1", "n2", "nas"
 	boot := g.MustRespond(waitTimeout).BootID
-	const size = 32 << 20 // at the end of the ledger's region, which the ledger does not reach
-	s := &subject{guest: g}
+	const size = 32 << 20 // the unused end of the partition that holds the guest's write verification records
+	s := &integrityGuest{guest: g}
 	s.data = testutil.Value(integrity.Prepare(r.ctx(waitTimeout), integrity.Config{
 		Target: g.ip, Dial: r.dial, Device: "/dev/vda", Offset: labguest.DiskSize - size, Size: size, OldClusters: 32,
 		Seed: testutil.Seed(t),
@@ -51,7 +51,7 @@ func TestMigrationBetweenAllStorageBackEnds(t *testing.T) {
 		}
 		took := time.Since(began)
 		l.MustProgress(waitTimeout)
-		s.judge("disk", func() (integrity.Report, error) {
+		s.mustVerify("disk", func() (integrity.Report, error) {
 			return s.data.Verify(r.ctx(waitTimeout), w.Stop().Latest())
 		})
 		if conf := r.Must("n3", "vm config 155").out; !strings.Contains(conf, "virtio0: "+to+":") {

@@ -78,7 +78,8 @@ func (r *testLab) suspend(node string, find func(string) ([]int, error)) (resume
 	return func() { signal(syscall.SIGCONT) }
 }
 
-// mustWriteMore waits for enough records to reach blocks that the guest has not written since the capture began.
+// mustWriteMore waits until the guest has written enough verification records to reach blocks that it has not changed
+// since the backup or clone began.
 func (l *writeVerifier) mustWriteMore() {
 	const records = 2 * 64 << 10 / 512
 	l.g.r.t.Helper()
@@ -87,7 +88,8 @@ func (l *writeVerifier) mustWriteMore() {
 	}
 }
 
-// mustBeReleased waits until a running guest has no lock, and its QEMU has nothing of a capture.
+// mustBeReleased waits until a running guest has no lock, and its QEMU has nothing left of a capture (the point-in-time
+// view of its disks that a backup or clone reads).
 func (g *guest) mustBeReleased(node string) {
 	r := g.r
 	r.t.Helper()
@@ -109,8 +111,8 @@ func (g *guest) mustBeReleased(node string) {
 	})
 }
 
-// mustBeConsistent compares the ledgers on the two raw disks of a stopped copy of a mirrorLedger guest. The second disk
-// may lack the last record.
+// mustBeConsistent checks that a stopped clone or restore has both raw disks from the same instant. The original guest
+// wrote each numbered verification record to both disks (mirrorLedger), so the second may lack only the last record.
 func (r *testLab) mustBeConsistent(id model.VMID) {
 	r.t.Helper()
 	var records [2]int
@@ -167,7 +169,7 @@ func TestBackupAndCloneAreConsistentAndNeverStallTheGuest(t *testing.T) {
 	r.Must("n1", "qm stop 160")
 	r.Must("n1", "qmrestore "+volumes[0]+" 162 --storage nas")
 	r.mustBeConsistent(162)
-	r.Must("n1", "qm start 162") // with the address of the original
+	r.Must("n1", "qm start 162") // it has the IP address of the original guest
 	g.MustRespond(waitTimeout)
 	if lost, _ := l.MustBeIntactUntil(before); lost == 0 {
 		t.Error("the backup contains data written after it started")
@@ -187,8 +189,8 @@ func TestBackupYieldsToHA(t *testing.T) {
 	}
 
 	upid := g.slowBackup("n3")
-	g.WithHA()                       // which lets the backup continue
-	r.suspend("n3", r.backupWorkers) // so that it does not notice the crash
+	g.WithHA()                       // adding the guest to HA does not cancel the backup
+	r.suspend("n3", r.backupWorkers) // so that the backup worker does not notice QEMU's crash
 	crashed := g.QEMU()
 	if err := syscall.Kill(crashed.pid, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
@@ -237,7 +239,7 @@ func TestBackupOfAGuestThatHasStartedElsewhereIsNotListedIfItsAgentIsKilled(t *t
 	resume := r.suspend("n3", r.backupWorkers)
 	hung := r.Signal("n3", agentUnit, syscall.SIGSTOP)
 	r.Eventually("the guest is requested to start", waitTimeout, func() error {
-		if a := r.Sauh("n1", "ha set vm:168 --state started"); a.code != 0 { // n3 may have led the store
+		if a := r.Sauh("n1", "ha set vm:168 --state started"); a.code != 0 { // n3 may have been the etcd leader
 			return fmt.Errorf("%s", a)
 		}
 		return nil

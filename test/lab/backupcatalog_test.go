@@ -96,7 +96,7 @@ func TestBackupPruneSurvivesAnAgentKillAndAPowerCut(t *testing.T) {
 	for _, storage := range []string{"own", "vault", "vault", "vault", "vault", "vault", "vault"} {
 		r.Must("n1", "backup create 150 --storage "+storage)
 	}
-	// Links of one archive under earlier names make its prune long enough to interrupt.
+	// Hard links to one archive under older names make the prune long enough to interrupt.
 	r.Shell("n1", `cd /var/lib/own/dump && a=$(ls *.vma.zst) && for year in $(seq 1975 2020); do
 		for day in $(seq 10 20); do n=vzdump-qemu-150-${year}_01_$day-00_00_00.vma.zst; ln $a $n; ln $a.sauh $n.sauh; done
 	done`)

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// newWritingContainer is container 200 with mp0 in its backups by default, and mp1 left out. It appends each number
+// newWritingContainer starts container 200, whose backups include mp0 but not mp1. It keeps appending numbers, each
 // first to a file on rootfs and then to one on mp0.
 func newWritingContainer(r *testLab, storage string) *dataContainer {
 	r.t.Helper()
@@ -71,7 +71,7 @@ func (c *dataContainer) mustBeRestored(id model.VMID, node string) *dataContaine
 	return restored
 }
 
-// The short case of backups, for `make test`.
+// This is the short backup test that `make test` runs.
 func TestBackupsOfAContainerAndAVMRestoreOnAnotherNode(t *testing.T) {
 	r := open(t)
 	c := newWritingContainer(r, "nas")
@@ -125,7 +125,7 @@ func TestBackupOfARunningContainerRestores(t *testing.T) {
 
 	r.Refused("n1", "pct restore 200 "+images+" --force", "is running")
 	r.Must("n1", "ct stop 200")
-	stopped, _ := c.backUp("nas") // its journal is not replayed yet
+	stopped, _ := c.backUp("nas") // the file system's journal has not been replayed yet
 	for _, volume := range []string{images, stopped} {
 		r.Must("n1", "pct restore 200 "+volume+" --force --start")
 		c.mustBeRestored(200, "n1").sh("rm /second.bin")

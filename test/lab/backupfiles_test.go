@@ -26,7 +26,7 @@ func TestBackupFilesHowTo(t *testing.T) {
 	images, _ := c.backUp("repo")
 	r.Must("n1", "ct stop 200")
 
-	// Without KVM, the appliance needs longer than one request may take.
+	// Without KVM, the libguestfs appliance takes longer to boot than one request may last.
 	b := testutil.Value(r.API("n2").FindBackup(r.ctx(waitTimeout), "", images))(t)
 	testutil.Value(r.API("n2").BackupFiles(r.ctx(5*time.Minute), b, "/"))(t)
 

@@ -69,7 +69,8 @@ func (g *guest) withRealAgent() {
 	})
 }
 
-// writeUnsynced writes a unique line and that many MiB to a file, and returns the line. A frozen agent refuses it.
+// writeUnsynced writes a unique line and that many MiB to a file, and returns the line. The guest agent refuses the
+// write while the file systems are frozen.
 func (g *guest) writeUnsynced(file string, mib int) (line string) {
 	r := g.r
 	r.t.Helper()

@@ -30,16 +30,16 @@ func (r *testLab) diskSum(id model.VMID, key string) string {
 		sha256sum </run/disk.raw; rm /run/disk.raw`, id, key))
 }
 
-// traces lists n1's guests, their volumes on nas, and the records of restores.
-func (r *testLab) traces() string {
+// restoreState lists everything that a failed restore could leave on n1: guests, volumes on nas, and restore records.
+func (r *testLab) restoreState() string {
 	r.t.Helper()
 	return r.Shell("n1", `sauh qm list; sauh pvesm list nas; ls -A /var/lib/sauh/restores 2>/dev/null; true`)
 }
 
-func (r *testLab) mustReturnTo(traces string) {
+func (r *testLab) awaitRestoreState(state string) {
 	r.t.Helper()
 	r.Eventually("the restore is cleaned up", waitTimeout, func() error {
-		if diff := cmp.Diff(traces, r.traces()); diff != "" {
+		if diff := cmp.Diff(state, r.restoreState()); diff != "" {
 			return errors.New(diff)
 		}
 		return nil
@@ -95,10 +95,10 @@ func TestBackupRestoreFaultsLeaveTheOldGuest(t *testing.T) {
 	r.Must("n1", "qm create 150 --scsi0 nas:0.0625,format=raw")
 	saved := r.randomDisk(64)
 	file, repo := r.newBackup("n1", "150 --storage files"), r.newBackup("n1", "150 --storage repo")
-	sum, conf, traces := r.randomDisk(1), r.Must("n1", "qm config 150").out, r.traces()
+	sum, conf, state := r.randomDisk(1), r.Must("n1", "qm config 150").out, r.restoreState()
 	mustBeUnchanged := func() {
 		t.Helper()
-		r.mustReturnTo(traces)
+		r.awaitRestoreState(state)
 		if now := r.Must("n1", "qm config 150").out; now != conf || r.diskSum(150, "scsi0") != sum {
 			t.Fatalf("the guest was changed; its configuration is\n%s", now)
 		}
@@ -176,7 +176,7 @@ func TestBackupBootTestDetectsUnbootableGuests(t *testing.T) {
 			150+i, tc.options))
 		volumes[tc.vm] = r.newBackup("n1", fmt.Sprintf("%d --storage files", 150+i))
 	}
-	traces := r.traces()
+	state := r.restoreState()
 	for _, tc := range cases {
 		a := r.Sauh("n1", "backup verify --boot --timeout "+tc.timeout+" "+volumes[tc.vm])
 		t.Logf("%s: %s", tc.vm, a)
@@ -187,7 +187,7 @@ func TestBackupBootTestDetectsUnbootableGuests(t *testing.T) {
 		if !strings.Contains(shown, `"state":"ok"`) || !strings.Contains(shown, `"boot":"`+tc.boot+`"`) {
 			t.Errorf("%s: recorded %s", tc.vm, shown)
 		}
-		if diff := cmp.Diff(traces, r.traces()); diff != "" {
+		if diff := cmp.Diff(state, r.restoreState()); diff != "" {
 			t.Errorf("%s: %s", tc.vm, diff)
 		}
 	}
@@ -216,7 +216,7 @@ func TestBackupBootTestDetectsUnbootableGuests(t *testing.T) {
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
 	r.AwaitAgents("n1")
 	r.AwaitHealthy()
-	r.mustReturnTo(traces)
+	r.awaitRestoreState(state)
 	if pids, _ := qemu.Procs(); len(pids) > 0 {
 		t.Errorf("processes of the temporary guest remain: %v", pids)
 	}

@@ -164,6 +164,7 @@ func TestBackupInStopModeRestartsTheGuestAndRunsTheScript(t *testing.T) {
 	g.MustRespond(waitTimeout)
 }
 
+// In the last case, the container is HA-managed, and so registered with the guard (the node's self-fencing daemon).
 func TestBackupInStopModeNeverLeavesAContainerStopped(t *testing.T) {
 	r := open(t)
 	c := newWritingContainer(r, "nas")
@@ -173,14 +174,15 @@ func TestBackupInStopModeNeverLeavesAContainerStopped(t *testing.T) {
 		func(string) {
 			r.Must("n1", "node drain n1")
 			r.Must("n1", "ha maintenance off n1")
-			r.Must("n1", "pct migrate 200 n1 --restart") // it is refused unless the drain has moved the container
+			// the migration is refused unless the drain has moved the container to another node
+			r.Must("n1", "pct migrate 200 n1 --restart")
 		},
 		func(string) { r.Must("n1", "ha maintenance on n1") },
 	} {
 		if i == 3 {
 			r.Must("n1", "ha add ct:200")
 			r.Eventually("the guard covers the container", waitTimeout, func() error {
-				if !r.Guest(200).guarded("n1") {
+				if !r.Guest(200).registeredWithGuard("n1") {
 					return errors.New("its cgroup is not marked")
 				}
 				return nil

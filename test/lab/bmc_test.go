@@ -25,7 +25,7 @@ func (r *testLab) UseBMCsWith(typ string) {
 	r.AwaitFenceTests()
 }
 
-// AwaitFenceTests waits until each node has a usable fencing method.
+// AwaitFenceTests waits until each node has a fence method that has passed its test.
 func (r *testLab) AwaitFenceTests() {
 	r.t.Helper()
 	c := r.API("n1")
@@ -73,7 +73,8 @@ func (r *testLab) MustBeFencedByLease(node string, since time.Time) time.Time {
 	return r.mustBeFenced(node, since, "longer than its lease can last")
 }
 
-// mustBeFenced waits until the manager fences a node, and checks that the reason it logs has all these words.
+// mustBeFenced waits until the HA manager fences a node, and checks that the logged reason contains all the given
+// words.
 func (r *testLab) mustBeFenced(node string, since time.Time, reason ...string) time.Time {
 	r.t.Helper()
 	e := r.firstAgentEntry(since, node+" is fenced: ")

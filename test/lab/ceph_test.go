@@ -35,17 +35,17 @@ func (n storageNode) Output(ctx context.Context, argv ...string) ([]byte, error)
 func (n storageNode) Start(log string, argv ...string) (cephtest.Process, error) {
 	line := fmt.Sprintf("setsid %s </dev/null >>%s 2>&1 & echo $!", strings.Join(argv, " "), log)
 	pid, err := n.Output(context.Background(), "sh", "-c", line)
-	return inNode{n, strings.TrimSpace(string(pid)), n.r.initOf(n.name)}, err
+	return nodeProcess{n, strings.TrimSpace(string(pid)), n.r.initOf(n.name)}, err
 }
 
-type inNode struct {
+type nodeProcess struct {
 	storageNode
 	pid  string
 	init int // identifies the boot in which pid was valid
 }
 
 // Kill implements cephtest.Process. It does nothing if the node has lost power since.
-func (p inNode) Kill() {
+func (p nodeProcess) Kill() {
 	if p.r.initOf(p.name) != p.init {
 		return // after a reboot the pid belongs to another process
 	}
@@ -88,8 +88,8 @@ func (r *testLab) startCeph() *cephtest.Runner {
 // cephPorts are the ports of the monitors and the other Ceph daemons.
 const cephPorts = "3300, 6789, 6800-7300"
 
-// The node's guests also lose its own monitor and OSD. No guest is relocated when all nodes have lost each other's
-// daemons.
+// The node's guests also lose the node's own monitor and OSD. If all nodes lose each other's daemons, no guest is
+// relocated.
 func TestGuestLeavesTheOnlyNodeThatCannotReachCeph(t *testing.T) {
 	r := open(t)
 	r.startCeph()
@@ -148,8 +148,8 @@ func TestGuestOnCephSurvivesNodeFailure(t *testing.T) {
 	l.MustBeIntact()
 }
 
-// A node that the blocklist fenced uses Ceph again when it returns. When it then hangs, Ceph alone keeps its old QEMU
-// from writing.
+// A node that was fenced by the blocklist can use Ceph again when it returns. When it then hangs, only Ceph keeps its
+// old QEMU from writing.
 func TestCephRefusesAHungNodeAndServesOneThatReturned(t *testing.T) {
 	r := open(t)
 	run := r.startCeph()

@@ -48,7 +48,7 @@ func TestGuestSurvivesLossOfCephLeader(t *testing.T) {
 		l.MustProgress(waitTimeout)
 		r.PowerOn(lost)
 		r.Eventually("Ceph is healthy again", waitTimeout, func() error { return r.checkCeph(owner) })
-		r.Record("guest stall", stallOf(l.MustBeIntact()))
+		r.Record("guest stall", longestStall(l.MustBeIntact()))
 		r.AwaitHealthy()
 	}
 	r.Must("n1", "vm stop 156")

@@ -36,7 +36,8 @@ func TestGuestOnCephSurvivesClusterWideOutages(t *testing.T) {
 	r.step("two minutes without any network", g.survivesLossOfAllNetworks)
 }
 
-// The first outage takes only the quorum, so the guest's connections to Ceph work until the guard blocks them.
+// The first outage only breaks quorum, so the guest's connections to Ceph work until the guard (the node's self-fencing
+// daemon) blocks them.
 func (g *guest) survivesLossOfAllNetworks() {
 	r, t := g.r, g.r.t
 	before, boot := g.QEMU(), g.MustRespond(waitTimeout).BootID

@@ -12,8 +12,9 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
-// coveredByBlocklist reports whether the older process could no longer write, and its lease may not have expired yet.
-// Disks can move while a guest runs, so only the newer process shows where they were at the failover.
+// coveredByBlocklist reports whether two concurrent QEMU processes of a guest are harmless: Ceph had blocklisted the
+// older one, and its node's HA lease, whose expiry freezes it, may still have been valid. Disks can move while a guest
+// runs, so only the newer process shows where they were at the failover.
 func (d doubleRun) coveredByBlocklist(agentLogs []entry, p lease.Params) bool {
 	older, newer := d.running[0], d.running[1]
 	if len(d.running) > 2 || older.node == newer.node || newer.incoming || !newer.cephOnly {

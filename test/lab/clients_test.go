@@ -74,7 +74,8 @@ func TestThirdPartyClients(t *testing.T) {
 	}
 }
 
-// provideAlpineTemplate stores the probe container under the name of the template that the suites cannot download.
+// provideAlpineTemplate stores the template of the probe container (the lab's test container) under the name of the
+// Alpine template, which the suites cannot download.
 func (r *testLab) provideAlpineTemplate() {
 	r.t.Helper()
 	guest := testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(r.t)

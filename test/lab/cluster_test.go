@@ -103,11 +103,11 @@ func (r *testLab) refusesToJoin(t *testing.T, used string) {
 		{"n3", "cluster join " + used, "unknown or has already been used"},
 		{"n3", "cluster join " + expired, "expired"},
 		{
-			"n3", "cluster join " + altered(t, good, "secret", "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"),
+			"n3", "cluster join " + alterJoinKey(t, good, "secret", "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"),
 			"the join key is invalid",
 		},
 		{
-			"n3", "cluster join " + altered(t, good, "fingerprint", strings.Repeat("00", 32)),
+			"n3", "cluster join " + alterJoinKey(t, good, "fingerprint", strings.Repeat("00", 32)),
 			"does not belong to the cluster that issued this key",
 		},
 		{"n3", "cluster join sauh1-AAAA", "invalid join key"},
@@ -132,8 +132,8 @@ func (r *testLab) refusesToJoin(t *testing.T, used string) {
 	r.mustBeStandalone("n3")
 }
 
-// altered changes one field of a join key.
-func altered(t *testing.T, key, field, value string) string {
+// alterJoinKey changes one field of a join key.
+func alterJoinKey(t *testing.T, key, field, value string) string {
 	t.Helper()
 	const prefix = "sauh1-"
 	text, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(key, prefix))
@@ -161,7 +161,7 @@ func (r *testLab) mustBeStandalone(node string) {
 	}
 }
 
-// members describes the cluster's nodes, without volatile fields, and the store's members, including learners.
+// members describes the cluster's nodes, without volatile fields, and the etcd members, including learners.
 func (r *testLab) members(node string) string {
 	r.t.Helper()
 	var b strings.Builder
@@ -172,7 +172,7 @@ func (r *testLab) members(node string) string {
 	return b.String()
 }
 
-// storeMembers queries a node's store directly, with that node's certificate.
+// storeMembers queries a node's etcd directly, with that node's certificate.
 func (r *testLab) storeMembers(node string) string {
 	r.t.Helper()
 	dir := fmt.Sprintf("/proc/%d/root%s/", r.initOf(node), filepath.Join(nodeconfig.DefaultPaths().State, "certs"))

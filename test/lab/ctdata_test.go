@@ -67,7 +67,7 @@ func (c *dataContainer) sh(script string) string {
 
 const dataSums = "md5sum /*.bin /data/*.bin"
 
-// write adds a file to each volume. It does not sync them: the operations must.
+// write adds a file to each volume. It does not sync the files, because the operations under test must do that.
 func (c *dataContainer) write(name string, bytes int) {
 	c.r.t.Helper()
 	c.sums = c.sh(fmt.Sprintf("for d in / /data/; do head -c %d /dev/urandom >${d}%s.bin; done; %s",
@@ -292,7 +292,8 @@ func TestContainerIsStartedAgainIfItsAgentDiesDuringTheDowntime(t *testing.T) {
 	r := open(t)
 	addOwnStorage(r)
 	c := newDataContainer(r, "own")
-	r.Must("n1", "ct snapshot 200 one") // so the volumes are copied during the downtime, which the limit prolongs
+	// with a snapshot, the volumes are copied during the downtime, which the bandwidth limit prolongs
+	r.Must("n1", "ct snapshot 200 one")
 	upid := c.beginMigration("n1", "n2", 64)
 	r.Eventually("the container is down", waitTimeout, func() error {
 		if log := r.Must("n1", "task log "+upid).out; !strings.Contains(log, "copying own:") {

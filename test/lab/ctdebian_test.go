@@ -40,7 +40,7 @@ func TestDebianContainerBootsRebootsAndShutsDownWithSystemd(t *testing.T) {
 		c.MustPrint("systemctl --failed --no-legend; hostname; ping -c1 10.10.1.2 >/dev/null", "web")
 	}
 	booted()
-	_, _ = c.TrySh("touch /run/before-reboot; reboot") // it may be killed
+	_, _ = c.TrySh("touch /run/before-reboot; reboot") // the reboot may kill the command
 	booted()
 	c.Power("shutdown")
 	c.MustLeaveNothing()

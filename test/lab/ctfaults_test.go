@@ -54,7 +54,7 @@ func TestContainerWaitsWhileItsStorageIsFullAndHARestartsItWhenReadOnly(t *testi
 	}
 	l.MustBeIntact()
 
-	r.AwaitHealthy() // the new agent reports containers before it has quorum
+	r.AwaitHealthy() // the restarted agent reports containers before it has quorum
 	c = r.ProbeContainer(151, "n1", nil)
 	boot = c.MustRespond(waitTimeout).BootID
 	r.Shell("n1", `loop=$(grep -o 'loop[0-9][0-9]*' /run/sauh-lxc/151/state.json); unshare --mount sh -c `+

@@ -34,7 +34,8 @@ func TestContainerOnASharedDirectorySurvivesPowerCutsAndHungOwners(t *testing.T)
 func TestContainerOnCephSurvivesPowerCutsAndHungOwners(t *testing.T) {
 	r := openForRounds(t)
 	run := r.startCeph()
-	r.Must("n1", "storage set fast --late-writes yes --content images,rootdir") // the guard blocks the daemon's sockets
+	// the guard (the node's self-fencing daemon) then blocks qemu-storage-daemon's sockets when the lease expires
+	r.Must("n1", "storage set fast --late-writes yes --content images,rootdir")
 	r.fenceByBlocklist()
 	newHAContainer(r, "fast", run).survive()
 }
@@ -88,7 +89,7 @@ func openForRounds(t *testing.T) *testLab {
 	return r
 }
 
-// haContainer is an HA-managed probe container.
+// haContainer is an HA-managed probe container (the lab's test container).
 type haContainer struct {
 	*guest
 	owner string
@@ -124,7 +125,7 @@ func (c *haContainer) await(what, node string, ok func(api.HAResource) bool) {
 func (c *haContainer) mustRunOn(node string) {
 	c.r.t.Helper()
 	c.await("runs guarded on "+node, node, func(s api.HAResource) bool {
-		return s.Node == node && s.Status == "started" && c.guarded(node) && c.cgroup(node).HasDiskCgroup()
+		return s.Node == node && s.Status == "started" && c.registeredWithGuard(node) && c.cgroup(node).HasDiskCgroup()
 	})
 	c.MustRespond(waitTimeout)
 }
@@ -135,7 +136,8 @@ func (c *haContainer) mustLeave(node string) {
 	c.await("has left "+node, c.r.otherThan(node), func(s api.HAResource) bool { return s.Node != node })
 }
 
-// survive injects each fault under fsync load, and checks the ledger and the file system after each.
+// survive injects each fault under fsync load. After each, it checks the file system, and that no acknowledged write
+// was lost.
 func (c *haContainer) survive() {
 	t := c.r.t
 	rounds := testutil.Value(strconv.Atoi(cmp.Or(os.Getenv("SAUH_HA_ROUNDS"), "1")))(t)
@@ -151,13 +153,13 @@ func (c *haContainer) survive() {
 			sum := l.MustBeIntact()
 			c.mustHaveCleanFileSystem()
 			t.Logf("round %d, %s of %s: stalled for %v; took %v", round, fault.name, lost,
-				stallOf(sum).Round(100*time.Millisecond), time.Since(began).Round(100*time.Millisecond))
+				longestStall(sum).Round(100*time.Millisecond), time.Since(began).Round(100*time.Millisecond))
 		}
 	}
 }
 
-// dirtyCache leaves data and directory changes in the page cache. The successor reuses the blocks, so a late write of
-// them would damage its file system.
+// dirtyCache leaves data and directory changes in the page cache. The recovered container reuses those blocks, so a
+// delayed write from the old node would damage its file system.
 func (c *haContainer) dirtyCache() {
 	c.r.t.Helper()
 	const script = `rm -rf /cached; mkdir /cached && for i in $(seq 32); do head -c 131072 /dev/urandom ` +
@@ -182,13 +184,15 @@ func (c *haContainer) cutPower(lost string, l *writeVerifier) {
 	c.awaitReturn(lost)
 }
 
-// hangOwner stops the owner's agent, and the storage daemon in the middle of its work. The daemon wakes as soon as the
-// container has another owner, and the agent when the successor has written.
+// hangOwner sends SIGSTOP to the agent on the container's node, and to the container's qemu-storage-daemon in the
+// middle of its work. The daemon is resumed as soon as another node owns the container, and the agent once the
+// recovered container has written.
 func (c *haContainer) hangOwner(lost string, l *writeVerifier) {
 	r, t := c.r, c.r.t
 	node := r.initOf(lost)
 	pids := testutil.Value(c.cgroup(lost).Child(sys.DiskCgroup).Procs())(t)
-	daemon := testutil.Value(os.FindProcess(pids[0]))(t) // a pidfd: the process may be gone when it is to wake
+	// uses a pidfd, because the process may have exited before it is resumed
+	daemon := testutil.Value(os.FindProcess(pids[0]))(t)
 	r.stopped = append(r.stopped, daemon.Pid)
 	testutil.Must(t, daemon.Signal(syscall.SIGSTOP))
 	r.Signal(lost, agentUnit, syscall.SIGSTOP)

@@ -27,7 +27,7 @@ func TestContainerHotplugsMountPointsAndNICs(t *testing.T) {
 	if got := r.Shell("n1", "lxc-attach -n 139 -- hostname; lxc-ls"); !strings.Contains(got, "renamed\n139") {
 		t.Errorf("LXC's tools print %q", got)
 	}
-	_, _ = c.TrySh("reboot -f") // it is killed
+	_, _ = c.TrySh("reboot -f") // the reboot kills the command
 	r.Eventually("the container has rebooted", waitTimeout, func() error {
 		_, err := c.TrySh("test ! -e /dev/before-reboot")
 		return err

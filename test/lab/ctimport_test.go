@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// The test follows the remedy that the import prints for a subvolume, whose owners are shifted.
+// The test follows the remedy that the import prints for a subvolume, whose UIDs and GIDs are shifted.
 func TestContainerIsImportedFromASubvolumeOfProxmoxVE(t *testing.T) {
 	r := open(t)
 	_, template, _ := strings.Cut(r.probeTemplateVolume(), "/")

@@ -12,6 +12,7 @@ import (
 
 const mountedRoot = "/var/lib/lxc/150/rootfs"
 
+// Mounting a stopped container registers it with the guard (the node's self-fencing daemon), as a start does.
 func TestAMountedContainerIsLockedAndFencedLikeARunningOne(t *testing.T) {
 	r := openForRounds(t)
 	c := newHAContainer(r, "nas", nil)
@@ -37,7 +38,7 @@ func TestAMountedContainerIsLockedAndFencedLikeARunningOne(t *testing.T) {
 	r.Refused("n1", "pct migrate 150 n2", "locked (mounted)")
 	wantOutput("cd "+mountedRoot+"; pct unmount 150; true", "is in use")
 	r.Shell("n1", "echo synced >"+mountedRoot+"/note && sync -f "+mountedRoot+" && echo late >"+mountedRoot+"/late")
-	if !c.guarded("n1") {
+	if !c.registeredWithGuard("n1") {
 		t.Fatal("the guard does not cover the mount")
 	}
 
@@ -49,7 +50,9 @@ func TestAMountedContainerIsLockedAndFencedLikeARunningOne(t *testing.T) {
 		return nil
 	})
 	c.mustLeave("n1")
-	r.Must(c.owner, "ha set ct:150 --state started") // its fence marker has the guard kill the frozen daemon
+	// The recovery writes a fence marker (a poison pill on shared storage), which makes the old node's guard kill the
+	// frozen qemu-storage-daemon.
+	r.Must(c.owner, "ha set ct:150 --state started")
 	c.mustRunOn(c.owner)
 	r.Signal("n1", agentUnit, syscall.SIGCONT)
 	r.stopped = nil

@@ -27,14 +27,15 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// probeContainer is a container with the probe in it. The probes of a guest, such as MustRespond and Ledger, work on
-// it.
+// probeContainer is a container that runs the services of the probe guest (the lab's test guest), so guest methods such
+// as MustRespond and StartWriteVerifier work on it.
 type probeContainer struct {
 	*guest
 	node string
 }
 
-// probeTemplateVolume puts the probe's template on the NAS, and returns its volume ID. It skips a test without LXC.
+// probeTemplateVolume puts the probe container's template on the NAS, and returns its volume ID. It skips the test if
+// LXC is missing.
 func (r *testLab) probeTemplateVolume() string {
 	r.t.Helper()
 	if _, err := exec.LookPath("lxc-start"); err != nil {
@@ -121,7 +122,7 @@ func (c *probeContainer) MustPrint(script, want string) {
 	}
 }
 
-// MustLeaveNothing waits until the node has no cgroup, interface, runtime file or storage daemon of the container.
+// MustLeaveNothing waits until the node has no cgroup, interface, runtime file or qemu-storage-daemon of the container.
 func (c *probeContainer) MustLeaveNothing() {
 	c.r.t.Helper()
 	script := fmt.Sprintf("ls -d /sys/fs/cgroup/sauh/guests/%[1]s /sys/class/net/*%[1]si* /run/sauh-lxc/%[1]s "+
@@ -192,7 +193,7 @@ func TestContainerRunsAndSurvivesAgentRestart(t *testing.T) {
 	}
 	c.Power("resume")
 	c.MustPrint("touch /dev/before-reboot", "")
-	_, _ = c.TrySh("reboot -f") // it is killed
+	_, _ = c.TrySh("reboot -f") // the reboot kills the command
 	r.Eventually("the container has rebooted", waitTimeout, func() error {
 		_, err := c.TrySh("test ! -e /dev/before-reboot && touch /data/c")
 		return err
@@ -219,7 +220,7 @@ func TestContainerRunsAndSurvivesAgentRestart(t *testing.T) {
 	c.Power("stop")
 	c.Power("start")
 	c.MustPrint("cat /data/d", "unsynced")
-	_, _ = c.TrySh("poweroff -f") // it is killed
+	_, _ = c.TrySh("poweroff -f") // the power-off kills the command
 	c.MustBe("stopped", "n1", waitTimeout)
 	c.MustLeaveNothing()
 }
@@ -302,7 +303,7 @@ func TestContainerNICsHaveVLANsAndAFirewall(t *testing.T) {
 	})
 }
 
-// mustKeepSyncedData kills the storage daemon under load, and then shuts down cleanly.
+// mustKeepSyncedData kills the container's qemu-storage-daemon under load, and then shuts the container down cleanly.
 func (c *probeContainer) mustKeepSyncedData() {
 	c.r.t.Helper()
 	c.MustRespond(waitTimeout)
@@ -329,7 +330,8 @@ func TestContainerVolumesOnNFSAndZFS(t *testing.T) {
 	r.startZFS("n1")
 	r.Must("n1", "storage add zfspool tank --pool tank --nodes n1 --content rootdir")
 	gone := r.ProbeContainer(135, "n1", map[string]string{"rootfs": "tank:0.25"})
-	// Its mount namespaces start with a copy of the node's mounts, and must not keep the other's dataset busy.
+	// A second container's mount namespaces start with a copy of the node's mounts, and must not keep the first
+	// container's dataset busy.
 	r.ProbeContainer(136, "n1", nil)
 	gone.mustKeepSyncedData()
 	gone.task(func(ctx context.Context, c *client.Client) (string, error) {

@@ -8,12 +8,12 @@ import (
 	"testing"
 )
 
-// The lab's host builds each image when the launch asks for it, unless an earlier test has.
+// The lab's host builds each image when `sauh launch` requests it, unless an earlier test has built it.
 func TestDebianFromTheLabsHostTakesItsNetworkSettingsFromDHCP(t *testing.T) {
 	skipWithoutDebian(t)
 	u := newUpLab(t, "images")
 	u.up("--no-container")
-	u.hangGuard = bootTimeout
+	u.timeout = bootTimeout
 	login := regexp.MustCompile(`guest (\d+) on node .*\nlog in with: (ssh -p \d+ \w+@127\.0\.0\.1)\n`)
 	for _, release := range []string{"12", "13"} {
 		for kind, flag := range map[string]string{"ct": "--container", "vm": "--memory 768"} {

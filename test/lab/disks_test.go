@@ -19,7 +19,7 @@ func (g *guest) WithSnapshots() *guest {
 func TestGuestIsRecoveredDuringASnapshot(t *testing.T) {
 	r := open(t)
 	g := r.Guest(141).WithSnapshots().On("n2").WithHA()
-	g.DirtyOver(96, busy) // so that saving the memory takes a while
+	g.DirtyOver(96, busyDirtyRate) // so that saving the memory takes a while
 	r.Must("n1", "vm snapshot 141 broken --vmstate --no-wait")
 	lock := func() string {
 		conf, err := r.API("n1").StoredConfig(r.ctx(waitTimeout), "n1", g.id)

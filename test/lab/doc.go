@@ -1,5 +1,6 @@
-// Package labtest tests Sauh end to end: three lab nodes, real QEMU, the probe guest and injected faults. Its tests
-// need root and take minutes, so they have the build tag "lab". `make test-full` runs them.
+// Package labtest tests Sauh end to end in a lab, a cluster of three nodes in namespaces on this machine. The tests use
+// real QEMU, the probe guest (a small Linux guest built for tests) and injected faults. They need root and take
+// minutes, so they have the build tag "lab". `make test-full` runs them.
 //
 // Each test checks one statement of the manual, in its own lab. Exhaustive cases belong in the unit tests of the
 // package that implements the rule.

@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/lab/probe"
 )
 
-// failedOver waits until a guest has failed over to a replica and ok accepts the failover record.
-func (r *testLab) failedOver(node string, g *guest, within time.Duration, ok func(api.Failover) bool) (f api.Failover) {
+// awaitFailover waits until a guest has failed over to a replica and ok accepts the failover record.
+func (r *testLab) awaitFailover(node string, g *guest, within time.Duration, ok func(api.Failover) bool) (f api.Failover) {
 	r.t.Helper()
 	r.Eventually(fmt.Sprintf("guest %d fails over", g.id), within, func() error {
 		all, err := r.API(node).Failovers(r.ctx(waitTimeout))
@@ -32,8 +32,8 @@ func (r *testLab) failedOver(node string, g *guest, within time.Duration, ok fun
 	return f
 }
 
-// MustBeIntactUntil checks that every record acknowledged before the given time is present. It returns how many later
-// records were lost, and the time that they span.
+// MustBeIntactUntil checks that the guest's ledger (the numbered write verification records on its disk) has every
+// record acknowledged before the given time. It returns how many later records were lost, and the time that they span.
 func (l *writeVerifier) MustBeIntactUntil(at time.Time) (lost int, span time.Duration) {
 	t := l.g.r.t
 	t.Helper()
@@ -70,7 +70,7 @@ func TestReplicaFailoverLosesNoMoreThanReported(t *testing.T) {
 	r.Must("n3", "storage add zfspool tank --pool tank --nodes n1,n2")
 	g := r.Guest(147).On("n1")
 	r.Must("n1", "vm disk move 147 virtio0 --delete --storage tank")
-	r.Must("n3", "replication add 147 --to n2 --schedule "+notSoon())
+	r.Must("n3", "replication add 147 --to n2 --schedule "+distantSchedule())
 	first := r.SyncedAfter("147-0", 0)
 	g.WithHA()
 	l := g.StartWriteVerifier()
@@ -80,7 +80,7 @@ func TestReplicaFailoverLosesNoMoreThanReported(t *testing.T) {
 
 	poweredOff := r.PowerOff("n1")
 	_, _ = l.running.Stop()
-	f := r.failedOver("n3", g, waitTimeout, func(api.Failover) bool { return true })
+	f := r.awaitFailover("n3", g, waitTimeout, func(api.Failover) bool { return true })
 	g.MustBe("running", "n2", waitTimeout)
 	took := time.Since(poweredOff)
 	g.MustRespond(waitTimeout)
@@ -100,7 +100,7 @@ func TestReplicaFailoverLosesNoMoreThanReported(t *testing.T) {
 	next := g.StartWriteVerifier()
 	r.PowerOn("n1")
 	r.startZFS("n1")
-	f = r.failedOver("n3", g, waitTimeout, func(f api.Failover) bool { return f.Settled })
+	f = r.awaitFailover("n3", g, waitTimeout, func(f api.Failover) bool { return f.Settled })
 	if len(f.Kept) != 1 || f.Kept[0].Bytes <= 0 {
 		t.Errorf("n1 keeps %+v", f.Kept)
 	}

@@ -17,7 +17,8 @@ func (r *testLab) partition(p lab.Partition) {
 	}
 }
 
-// pause stops a unit until Repair. The unit need not be running, because the node may be rebooting.
+// pause sends SIGSTOP to a node's service, which stays stopped until Repair. The service need not be running, because
+// the node may be rebooting.
 func (r *testLab) pause(node, unit string) {
 	pids, err := r.unitPIDs(node, unit)
 	if err != nil || len(pids) == 0 || syscall.Kill(pids[0], syscall.SIGSTOP) != nil {

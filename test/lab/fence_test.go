@@ -14,6 +14,8 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
+// The agent (Sauh's per-node daemon) renews the node's HA lease. When the lease expires, the guard (the node's
+// self-fencing daemon) must freeze the guest before the node is fenced, which raises the node's epoch.
 func TestGuestOfHungAgentIsFrozenBeforeRecovery(t *testing.T) {
 	r := open(t)
 	g := r.Guest(100).On("n3").WithHA()
@@ -90,7 +92,8 @@ func (g *guest) MustHaveRecoveredOnce(since time.Time, old process) {
 		if p.thawedAt.After(since) {
 			t.Errorf("%v was thawed", &p)
 		}
-		// The new process cannot open the image until the guard has read the fence marker and killed the old one.
+		// The new process cannot open the image until the old node's guard has read the fence marker (a poison pill on
+		// shared storage) and killed the old process.
 		g.r.Record("old QEMU killed", p.last.Sub(now.started))
 	}
 	log := g.r.LogOf(old.node, guardUnit, since)

@@ -29,7 +29,7 @@ const markCount = 300
 
 // runFileWorkload runs on a node and exercises the cluster file system. It prints one duration per operation.
 func runFileWorkload(what, peer string) int {
-	took, err := work(what, peer)
+	took, err := measureFileOperation(what, peer)
 	if err == nil {
 		err = json.NewEncoder(os.Stdout).Encode(took)
 	}
@@ -40,7 +40,7 @@ func runFileWorkload(what, peer string) int {
 	return 0
 }
 
-func work(what, peer string) ([]time.Duration, error) {
+func measureFileOperation(what, peer string) ([]time.Duration, error) {
 	text := bytes.Repeat([]byte("# 16 characters\n"), 64)
 	switch what {
 	case "fdatasync": // as the store does with its log
@@ -49,12 +49,12 @@ func work(what, peer string) ([]time.Duration, error) {
 			return nil, err
 		}
 		defer unix.Close(fd)
-		return times(1000, func() error {
+		return timeRepeated(1000, func() error {
 			_, err := unix.Pwrite(fd, text, 0)
 			return errors.Join(err, unix.Fdatasync(fd))
 		})
 	case "connect":
-		return times(200, func() error {
+		return timeRepeated(200, func() error {
 			c, err := net.Dial("tcp", peer)
 			if err != nil {
 				return err
@@ -62,12 +62,12 @@ func work(what, peer string) ([]time.Duration, error) {
 			return c.Close()
 		})
 	case "write":
-		return times(1000, func() error { return put(measuredFile, text) })
+		return timeRepeated(1000, func() error { return put(measuredFile, text) })
 	case "rename":
 		const other = "/etc/sauh/cluster/.measured.tmp"
-		return times(1000, func() error { return errors.Join(put(other, text), unix.Rename(other, measuredFile)) })
+		return timeRepeated(1000, func() error { return errors.Join(put(other, text), unix.Rename(other, measuredFile)) })
 	case "read":
-		return times(5000, func() error { _, err := get(measuredFile); return err })
+		return timeRepeated(5000, func() error { _, err := get(measuredFile); return err })
 	case "floor":
 		return baselineReads()
 	case "still":
@@ -75,9 +75,9 @@ func work(what, peer string) ([]time.Duration, error) {
 	case "eight":
 		return eightWriters(text)
 	case "mark":
-		return mark()
+		return writeMarks()
 	case "follow":
-		return follow()
+		return watchMarks()
 	case "refused":
 		return writeUntilRefused(text)
 	}
@@ -103,7 +103,7 @@ func baselineReads() (took []time.Duration, err error) {
 			return nil, err
 		}
 	}
-	return times(5000, func() error { _, err := get(dir + "/file"); return err })
+	return timeRepeated(5000, func() error { _, err := get(dir + "/file"); return err })
 }
 
 // staticFile is a file that never changes.
@@ -136,7 +136,7 @@ func serveStaticFile(dir string, text []byte) error {
 	return err
 }
 
-func times(n int, f func() error) (took []time.Duration, err error) {
+func timeRepeated(n int, f func() error) (took []time.Duration, err error) {
 	for range n {
 		begin := time.Now()
 		if err := f(); err != nil {
@@ -174,14 +174,16 @@ func eightWriters(text []byte) ([]time.Duration, error) {
 	var wg sync.WaitGroup
 	begin := time.Now()
 	for i := range writers {
-		wg.Go(func() { _, errs[i] = times(each, func() error { return put(measuredFile+strconv.Itoa(i), text) }) })
+		wg.Go(func() {
+			_, errs[i] = timeRepeated(each, func() error { return put(measuredFile+strconv.Itoa(i), text) })
+		})
 	}
 	wg.Wait()
 	return []time.Duration{time.Since(begin) / (writers * each)}, errors.Join(errs...)
 }
 
-// mark writes numbers and returns the Unix time at which each write returned.
-func mark() (at []time.Duration, err error) {
+// writeMarks writes consecutive numbers and returns the Unix time at which each write returned.
+func writeMarks() (at []time.Duration, err error) {
 	for i := range markCount {
 		if err := put(measuredFile, []byte(strconv.Itoa(i+1))); err != nil {
 			return nil, err
@@ -192,15 +194,15 @@ func mark() (at []time.Duration, err error) {
 	return at, nil
 }
 
-// follow returns the times at which it saw the numbers that mark writes on another node.
-func follow() (at []time.Duration, err error) {
+// watchMarks returns the times at which it saw the numbers that writeMarks writes on another node.
+func watchMarks() (at []time.Duration, err error) {
 	for end := time.Now().Add(waitTimeout); len(at) < markCount; time.Sleep(100 * time.Microsecond) {
 		text, err := get(measuredFile)
 		if err != nil || time.Now().After(end) {
 			return nil, errors.Join(err, fmt.Errorf("%d of %d changes were seen", len(at), markCount))
 		}
 		now := time.Duration(time.Now().UnixNano())
-		for n, _ := strconv.Atoi(text); len(at) < n; { // non-numeric content predates mark
+		for n, _ := strconv.Atoi(text); len(at) < n; { // non-numeric content predates writeMarks
 			at = append(at, now)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	labguest "sauh.dev/sauh/internal/lab/guest"
 )
 
+// The test uses two TCP ports of the test guest: its web server and its write verification log (the ledger).
 func TestFirewallFiltersAndMigratesWithItsGuest(t *testing.T) {
 	r := open(t)
 	g := r.Guest(119)

@@ -33,7 +33,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// guest is a test's handle on a probe guest. Its methods fail the test on errors.
+// guest is a test's handle on a probe guest, the small Linux guest that the lab builds for tests. Its methods fail the
+// test on errors.
 type guest struct {
 	r  *testLab
 	id model.VMID
@@ -81,7 +82,7 @@ func (g *guest) On(node string) *guest {
 		g.Migrate(row.Node, node, true)
 	}
 	g.r.Eventually(fmt.Sprintf("guest %d is not HA-managed", g.id), waitTimeout, func() error {
-		if g.guarded(node) {
+		if g.registeredWithGuard(node) {
 			return errors.New("the guard covers its cgroup")
 		}
 		return nil
@@ -99,21 +100,22 @@ func (g *guest) WithHA() *guest {
 	return g.AwaitHA()
 }
 
-// AwaitHA waits until HA has started the guest and the guard protects it.
+// AwaitHA waits until HA has started the guest and registered it with the guard (the node's self-fencing daemon).
 func (g *guest) AwaitHA() *guest {
 	g.r.t.Helper()
 	g.r.Eventually(fmt.Sprintf("guest %d is HA-managed", g.id), waitTimeout, func() error {
 		st, err := g.HA()
-		if err == nil && (st.Status != "started" || st.Reason != "" || !g.guarded(st.Node)) {
-			err = fmt.Errorf("%+v, under the guard: %v", st, g.guarded(st.Node))
+		if err == nil && (st.Status != "started" || st.Reason != "" || !g.registeredWithGuard(st.Node)) {
+			err = fmt.Errorf("%+v, under the guard: %v", st, g.registeredWithGuard(st.Node))
 		}
 		return err
 	})
 	return g
 }
 
-// guarded reports whether the guard has marked the guest's cgroup on node.
-func (g *guest) guarded(node string) bool {
+// registeredWithGuard reports whether the guard on node has marked the guest's cgroup as one to freeze when the lease
+// expires.
+func (g *guest) registeredWithGuard(node string) bool {
 	_, ok, err := g.cgroup(node).Mark("sauh.guard")
 	return err == nil && ok
 }
@@ -396,7 +398,7 @@ func (g *guest) StartWriteVerifier() *writeVerifier {
 	return l
 }
 
-// startIn runs a probe in the lab's network until it is stopped or the test ends.
+// startIn runs a measuring client (see package probe) in the lab's network until it is stopped or the test ends.
 func startIn[S any](r *testLab, run func(context.Context) (S, error)) *probetest.Running[S] {
 	running := probetest.Start(r.t.Context(), func(ctx context.Context) (sum S, err error) {
 		err = r.inNetwork(func() (err error) {
@@ -424,8 +426,8 @@ func (l *writeVerifier) MustBeIntact() probe.LedgerSummary {
 	return sum
 }
 
-// stallOf is the longest time between two acknowledgements.
-func stallOf(sum probe.LedgerSummary) time.Duration {
+// longestStall is the longest time between two acknowledgements.
+func longestStall(sum probe.LedgerSummary) time.Duration {
 	return time.Duration(sum.LongestMS * float64(time.Millisecond))
 }
 

@@ -72,8 +72,8 @@ func (r *testLab) otherThan(names ...string) string {
 	return ""
 }
 
-// makeManagerLead makes the HA manager's node the leader of the store, and returns it. In a new cluster it already is.
-// Otherwise the election is decided in advance: Raft never elects a member that lacks a committed write.
+// makeManagerLead makes the HA manager's node the etcd leader, and returns it. In a new cluster it already is.
+// Otherwise the function rigs the election: Raft never elects a member that lacks a committed write.
 func (r *testLab) makeManagerLead() string {
 	r.t.Helper()
 	st := r.Cluster("n1")
@@ -82,7 +82,7 @@ func (r *testLab) makeManagerLead() string {
 	}
 	follower := r.otherThan(st.Manager, st.Leader)
 	r.PowerOff(follower)
-	r.JoinKey(st.Manager) // a write
+	r.JoinKey(st.Manager) // any write will do
 	r.PowerOff(st.Leader)
 	r.PowerOn(follower)
 	r.Eventually(st.Manager+" leads the store", waitTimeout, func() error {

@@ -44,8 +44,8 @@ func overlap(t *testing.T) {
 // exclusive gives a top-level test the whole machine. Call it before creating a lab.
 func exclusive(t *testing.T) { scheduled.Store(t, true) }
 
-// unique makes a kind of lab unique in this process. It shortens the kind, so that the lab's name fits into 20
-// characters with the longest process ID.
+// unique returns a lab name suffix that is unique in this process. It shortens kind, so that the lab's name fits into
+// 20 characters with the longest process ID.
 func unique(kind string) string { return fmt.Sprintf("%.6s%d", kind, labs.Add(1)) }
 
 // allRows reports whether the tests run their whole tables instead of the rows that take a distinct code path. A -run

@@ -18,16 +18,17 @@ import (
 	labguest "sauh.dev/sauh/internal/lab/guest"
 )
 
-func TestAGuestThatPanickedIsResetByPolicy(t *testing.T) { panicked(open(t)) }
+func TestAGuestThatPanickedIsResetByPolicy(t *testing.T) { measurePanicReset(open(t)) }
 
 func TestGuestMigratesLiveWhenItsNetworkIsLost(t *testing.T) { guestLinkDown(open(t)) }
 
 func TestAGuestIsStartedElsewhereWhenItsNodeHasLostTheStorage(t *testing.T) { storageFails(open(t)) }
 
-// lossReportDelay exceeds the time for which a node's lease must have been valid before it reports a lost resource.
+// lossReportDelay exceeds the time for which a node's HA lease must have been valid before the node reports a lost
+// storage or network.
 const lossReportDelay = 20 * time.Second
 
-// awaitHealthReports returns when the nodes have been healthy for long enough to report a loss at once.
+// awaitHealthReports returns when the nodes have been healthy for long enough to report such a loss at once.
 func (r *testLab) awaitHealthReports() { r.waitOut(lossReportDelay - time.Since(r.began)) }
 
 // guestLinkDown returns the time from the loss of the guest network's link until the guest has migrated live.
@@ -53,7 +54,7 @@ func guestLinkDown(r *testLab) time.Duration {
 	return took
 }
 
-func storageFails(r *testLab) time.Duration { return storageLost(r, fails) }
+func storageFails(r *testLab) time.Duration { return storageLost(r, openFails) }
 
 // storageLost is the time from the loss of guest 100's storage on n2 until the guest's QEMU is started elsewhere.
 func storageLost(r *testLab, mode lossMode) time.Duration {
@@ -73,8 +74,8 @@ func storageLost(r *testLab, mode lossMode) time.Duration {
 type lossMode bool
 
 const (
-	hangs lossMode = false
-	fails lossMode = true
+	openHangs lossMode = false
+	openFails lossMode = true
 )
 
 // loseStorage mounts an unresponsive file system over the storage's directory on a node. Opening a file there hangs, or
@@ -95,7 +96,7 @@ func (r *testLab) loseStorage(node string, mode lossMode) (restore func()) {
 		r.insideOf(node, func() error { return unix.Unmount(dir, unix.MNT_DETACH) })
 	})
 	r.t.Cleanup(restore)
-	if mode == fails {
+	if mode == openFails {
 		_ = f.Close()
 	}
 	return restore
@@ -178,7 +179,7 @@ func (g *guest) injectFault(request string) time.Duration {
 	return took
 }
 
-func panicked(r *testLab) time.Duration {
+func measurePanicReset(r *testLab) time.Duration {
 	return r.monitoredGuest().injectFault("/panic")
 }
 

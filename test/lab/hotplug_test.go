@@ -82,8 +82,8 @@ func TestCPUAndMemoryHotplugAcrossMigration(t *testing.T) {
 	}
 }
 
-// No lab node is short of memory, so a guest without shares stands in for one under memory pressure. The same loop
-// balloons both.
+// No lab node is short of memory, so a guest without memory shares stands in for one under memory pressure. The same
+// control loop sets the balloon in both cases.
 func TestBalloonShrinksAndRestoresGuestMemory(t *testing.T) {
 	r := open(t)
 	g := r.Guest(143)

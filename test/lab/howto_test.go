@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/testutil/howto"
 )
 
-// procedure runs the commands of a how-to page's section on lab nodes. The test fails unless it takes all of them. For
-// a command that is expected to fail or must be polled, get its text from Command.
+// procedure runs the commands of a how-to page's section on lab nodes. The test fails unless it uses all of them. For a
+// command that is expected to fail or must be polled, get its text from Command.
 type procedure struct {
 	*howto.Section
 	r *testLab

@@ -13,7 +13,7 @@ var hungRounds = flag.Int("rounds", 5, "how many times to hang the node with fou
 
 func fourGuests() []model.VMID { return []model.VMID{151, 152, 153, 154} }
 
-// Twenty hung owners on a shared directory: five rounds with four guests.
+// Tests twenty recoveries of guests whose node hangs, on a shared directory: five rounds with four guests.
 func TestHungOwnersOnADirectoryNeverWriteAgain(t *testing.T) {
 	r := open(t)
 	owner := ""

@@ -17,7 +17,7 @@ type barrier int
 const (
 	byLock      barrier = iota // the new process cannot open the image until the old one is dead
 	byBlocklist                // only the storage's blocklist
-	byGuard                    // the guard has frozen it; the storage would accept its writes
+	byGuard                    // the node's self-fencing daemon has frozen it; the storage would accept its writes
 )
 
 // hang stops a node's agent and the QEMUs of its writing HA guests until the guests are recovered elsewhere. It then

@@ -9,12 +9,13 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 )
 
-// integrityRow is a kind of guest with its disks on a kind of storage.
+// integrityRow is a row of the integrity test table: a kind of guest with its disks on a kind of storage.
 type integrityRow struct {
 	name            string
 	storage, format string
 	size            int64
-	// disk is the workload's: scsi1, virtio1, or mp0 for a container. options follow its volume.
+	// disk is the disk that the integrity workload writes to: scsi1, virtio1, or mp0 for a container. options are
+	// appended to its volume in the configuration.
 	disk, options string
 }
 
@@ -52,34 +53,34 @@ func (row integrityRow) hasNoHoles() bool {
 type integrityOperation struct {
 	name    string
 	applies bool
-	run     func(*subject)
+	run     func(*integrityGuest)
 }
 
 func (row integrityRow) operations() []integrityOperation {
 	snapshots := row.format == "qcow2" || row.storage == "fast" || row.storage == "tank"
 	replicas := row.storage == "tank" || row.storage == "own" && row.isVM()
 	return []integrityOperation{
-		{"move", true, (*subject).move},
-		{"resize", true, (*subject).resize},
-		{"pause", row.isVM(), (*subject).pauseOften},
-		{"snapshot", snapshots, (*subject).snapshot},
-		{"vmstate", snapshots && row.isVM(), (*subject).snapshotWithMemory},
-		{"migrate", true, (*subject).migrate},
-		{"paused", row.isVM(), (*subject).migratePaused},
-		{"postcopy", row.isVM() && !row.isLocal(), (*subject).migrateByPostcopy},
-		{"clone", row.isVM(), (*subject).clone},
-		{"hibernate", row.isVM(), (*subject).hibernate},
-		{"offline", row.isLocal(), (*subject).migrateOffline},
-		{"backup", true, (*subject).backUp},
-		{"replicated", replicas, (*subject).migrateToReplica},
-		{"linked", snapshots && row.isVM() && !row.isLocal(), (*subject).linkedClone},
-		{"failover", replicas || !row.isLocal(), (*subject).failOver}, // last, because it leaves a node off
+		{"move", true, (*integrityGuest).move},
+		{"resize", true, (*integrityGuest).resize},
+		{"pause", row.isVM(), (*integrityGuest).pauseOften},
+		{"snapshot", snapshots, (*integrityGuest).snapshot},
+		{"vmstate", snapshots && row.isVM(), (*integrityGuest).snapshotWithMemory},
+		{"migrate", true, (*integrityGuest).migrate},
+		{"paused", row.isVM(), (*integrityGuest).migratePaused},
+		{"postcopy", row.isVM() && !row.isLocal(), (*integrityGuest).migrateByPostcopy},
+		{"clone", row.isVM(), (*integrityGuest).clone},
+		{"hibernate", row.isVM(), (*integrityGuest).hibernate},
+		{"offline", row.isLocal(), (*integrityGuest).migrateOffline},
+		{"backup", true, (*integrityGuest).backUp},
+		{"replicated", replicas, (*integrityGuest).migrateToReplica},
+		{"linked", snapshots && row.isVM() && !row.isLocal(), (*integrityGuest).linkedClone},
+		{"failover", replicas || !row.isLocal(), (*integrityGuest).failOver}, // last, because it leaves a node off
 	}
 }
 
 // run applies the named operations, or all, to one guest in a new lab.
 func (row integrityRow) run(t *testing.T, only ...string) {
-	s := newSubject(open(t), row)
+	s := newIntegrityGuest(open(t), row)
 	for _, op := range row.operations() {
 		if !op.applies || len(only) > 0 && !slices.Contains(only, op.name) {
 			continue
@@ -96,8 +97,9 @@ func (row integrityRow) run(t *testing.T, only ...string) {
 	}
 }
 
-// usualOperations run without allRows. Each operation occurs, and each storage driver copies a live disk and loses its
-// node. The short case has local-qcow2, and TestABusyReplicatedGuestMigratesOnlyItsChanges the VMs' "replicated".
+// usualOperations are the operations that each row runs unless allRows is true. Each operation occurs at least once,
+// and each storage driver is tested with a live disk copy and a node failure. TestLiveCopiesOfALargeDiskLoseNoWrites
+// covers local-qcow2, and TestABusyReplicatedGuestMigratesOnlyItsChanges covers "replicated" for VMs.
 var usualOperations = map[string][]string{
 	"local-raw":    {"paused", "clone", "offline", "failover"},
 	"shared-qcow2": {"resize", "pause", "snapshot", "vmstate", "postcopy", "hibernate", "linked", "failover"},
@@ -121,5 +123,5 @@ func TestIntegrity(t *testing.T) {
 	}
 }
 
-// The short case of `make test`.
+// This is the short integrity test that `make test` runs.
 func TestLiveCopiesOfALargeDiskLoseNoWrites(t *testing.T) { largeQcow2.run(t, "move", "migrate") }

@@ -18,16 +18,17 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// subject is guest 100 with the integrity workload. It runs on n1 or n2; its clones and restores become guest 101.
-type subject struct {
+// integrityGuest is guest 100 running the integrity workload: parallel writes to a disk that is later read back and
+// verified. It runs on n1 or n2; its clones and restores become guest 101.
+type integrityGuest struct {
 	*guest
 	row         integrityRow
 	node, other string
 	data        *integrity.Disk
-	written     bool // since the disk was new
+	written     bool // the writers have run since the disk was created
 }
 
-func newSubject(r *testLab, row integrityRow) *subject {
+func newIntegrityGuest(r *testLab, row integrityRow) *integrityGuest {
 	r.ownStorage()
 	switch row.storage {
 	case "vms":
@@ -39,7 +40,7 @@ func newSubject(r *testLab, row integrityRow) *subject {
 		r.startZFS("n2")
 		r.Must("n1", "storage add zfspool tank --pool tank --nodes n1,n2")
 	}
-	s := &subject{guest: r.Guest(100), row: row, node: "n1", other: "n2"}
+	s := &integrityGuest{guest: r.Guest(100), row: row, node: "n1", other: "n2"}
 	if row.isVM() {
 		s.storage, s.diskOptions = row.storage, "format="+row.format+","
 		s.params = map[string]string{"scsihw": "virtio-scsi-single", "boot": "order=virtio0", row.disk: s.newVolume()}
@@ -59,7 +60,7 @@ func newSubject(r *testLab, row integrityRow) *subject {
 	return s
 }
 
-func (s *subject) newVolume() string {
+func (s *integrityGuest) newVolume() string {
 	volume := fmt.Sprintf("%s:%g%s", s.row.storage, float64(s.row.size)/float64(units.GiB), s.row.options)
 	if s.row.isVM() {
 		volume += ",format=" + s.row.format
@@ -74,7 +75,7 @@ var guestDevices = map[string]string{
 }
 
 // await repeats a call until the guest has booted and found the disk.
-func (s *subject) await(call func() error) {
+func (s *integrityGuest) await(call func() error) {
 	s.r.t.Helper()
 	var err error
 	s.r.Eventually("the guest opens the disk", waitTimeout, func() error {
@@ -86,7 +87,7 @@ func (s *subject) await(call func() error) {
 	testutil.Must(s.r.t, err)
 }
 
-func (s *subject) prepare() {
+func (s *integrityGuest) prepare() {
 	config := integrity.Config{
 		Target: s.ip, Dial: s.r.dial, Device: guestDevices[s.row.disk], Size: s.row.size, Seed: testutil.Seed(s.r.t),
 		OldClusters: max(32, int(s.row.size*84/100/(512*units.MiB))), // one for each L2 table of qcow2
@@ -104,8 +105,9 @@ func (s *subject) prepare() {
 	}
 }
 
-// renew replaces a disk that the writers have used. An image that a mirror wrote may have no unallocated clusters left.
-func (s *subject) renew() {
+// replaceUsedDisk replaces a disk that the writers have used. An image that a QEMU mirror job wrote may have no
+// unallocated clusters left.
+func (s *integrityGuest) replaceUsedDisk() {
 	if !s.written {
 		return
 	}
@@ -120,12 +122,12 @@ func (s *subject) renew() {
 	s.prepare()
 }
 
-func (s *subject) remove(disk string) {
+func (s *integrityGuest) remove(disk string) {
 	s.must("set 100 --delete %s", disk)
 	s.must("set 100 --delete unused0")
 }
 
-func (s *subject) command(format string, args ...any) string {
+func (s *integrityGuest) command(format string, args ...any) string {
 	if s.row.isVM() {
 		return "vm " + fmt.Sprintf(format, args...)
 	}
@@ -133,7 +135,7 @@ func (s *subject) command(format string, args ...any) string {
 }
 
 // must runs a subcommand of `sauh vm` or `sauh ct`.
-func (s *subject) must(format string, args ...any) cliResult {
+func (s *integrityGuest) must(format string, args ...any) cliResult {
 	s.r.t.Helper()
 	return s.r.Must(s.node, s.command(format, args...))
 }
@@ -141,8 +143,9 @@ func (s *subject) must(format string, args ...any) cliResult {
 // busyLoad leaves an emulated guest and the operation some CPU time on two cores.
 var busyLoad = integrity.Load{Writers: 8, Rate: 400, NewClusters: 128}
 
-// mirrorLoad allocates clusters so often that several fall into the scan of a large image, which takes about 0.1 s.
-func (s *subject) mirrorLoad() integrity.Load {
+// mirrorLoad allocates clusters so often that several allocations happen while a mirror job scans a large image, which
+// takes about 0.1 s.
+func (s *integrityGuest) mirrorLoad() integrity.Load {
 	if s.row != largeQcow2 || s.written {
 		return busyLoad
 	}
@@ -150,7 +153,7 @@ func (s *subject) mirrorLoad() integrity.Load {
 }
 
 // start returns once the writers are running.
-func (s *subject) start(load integrity.Load) *integrity.Writers {
+func (s *integrityGuest) start(load integrity.Load) *integrity.Writers {
 	s.r.t.Helper()
 	w := s.data.Start(s.r.t.Context(), load)
 	s.r.t.Cleanup(func() { w.Stop() })
@@ -159,20 +162,20 @@ func (s *subject) start(load integrity.Load) *integrity.Writers {
 	return w
 }
 
-func (s *subject) mustWrite(w *integrity.Writers, requests int) {
+func (s *integrityGuest) mustWrite(w *integrity.Writers, requests int) {
 	s.r.t.Helper()
 	testutil.Must(s.r.t, w.Wait(s.r.ctx(waitTimeout), requests))
 }
 
-// outcome is what the writers did around an action.
-type outcome struct {
+// writeHistory is what the writers did before, during and after an action.
+type writeHistory struct {
 	*integrity.History
-	// instant is what a copy must hold that the action took.
+	// instant is the expected content of a snapshot, clone or backup that the action took.
 	instant integrity.Expectation
 }
 
-// under runs an action while the guest writes, and then checks the guest's disk and how often it booted.
-func (s *subject) under(load integrity.Load, restarts int, action func()) outcome {
+// underLoad runs an action while the guest writes, and then checks the guest's disk and how often it booted.
+func (s *integrityGuest) underLoad(load integrity.Load, restarts int, action func()) writeHistory {
 	s.r.t.Helper()
 	w, from := s.start(load), time.Now()
 	action()
@@ -181,18 +184,18 @@ func (s *subject) under(load integrity.Load, restarts int, action func()) outcom
 	h := w.Stop()
 	s.r.t.Logf("took %v, longest pause %v", to.Sub(from).Round(time.Millisecond),
 		h.LongestPause().Round(time.Millisecond))
-	s.mustHold(h.Latest(), restarts)
-	return outcome{h, h.Instant(from, to)}
+	s.mustHaveContent(h.Latest(), restarts)
+	return writeHistory{h, h.Instant(from, to)}
 }
 
-// live is under for one command that must not restart the guest.
-func (s *subject) live(format string, args ...any) outcome {
+// runLive is underLoad for one command that must not restart the guest.
+func (s *integrityGuest) runLive(format string, args ...any) writeHistory {
 	s.r.t.Helper()
-	return s.under(busyLoad, 0, func() { s.must(format, args...) })
+	return s.underLoad(busyLoad, 0, func() { s.must(format, args...) })
 }
 
-// stopped runs one command between a shutdown and a start. Even the unflushed writes must survive that.
-func (s *subject) stopped(format string, args ...any) {
+// runWhileStopped runs one command between a shutdown and a start. Even the unflushed writes must survive that.
+func (s *integrityGuest) runWhileStopped(format string, args ...any) {
 	s.r.t.Helper()
 	w := s.start(busyLoad)
 	s.mustWrite(w, 200)
@@ -200,19 +203,19 @@ func (s *subject) stopped(format string, args ...any) {
 	s.must("shutdown 100")
 	s.must(format, args...)
 	s.must("start 100")
-	s.mustHold(h.Instant(end, end), 1)
+	s.mustHaveContent(h.Instant(end, end), 1)
 }
 
-func (s *subject) mustHold(want integrity.Expectation, restarts int) {
+func (s *integrityGuest) mustHaveContent(want integrity.Expectation, restarts int) {
 	s.r.t.Helper()
-	report := s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(s.r.ctx(waitTimeout), want) })
+	report := s.mustVerify("disk", func() (integrity.Report, error) { return s.data.Verify(s.r.ctx(waitTimeout), want) })
 	if report.Restarts != restarts {
 		s.r.t.Errorf("the guest restarted %d times, want %d", report.Restarts, restarts)
 	}
 	s.checkImage(s.id)
 }
 
-func (s *subject) judge(what string, verify func() (integrity.Report, error)) (report integrity.Report) {
+func (s *integrityGuest) mustVerify(what string, verify func() (integrity.Report, error)) (report integrity.Report) {
 	s.r.t.Helper()
 	s.await(func() (err error) {
 		report, err = verify()
@@ -225,8 +228,9 @@ func (s *subject) judge(what string, verify func() (integrity.Report, error)) (r
 	return report
 }
 
-// copyMustHold checks guest 101 and destroys it. The original VM reads its disk, which saves two boots.
-func (s *subject) copyMustHold(want integrity.Expectation) {
+// copyMustHaveContent checks the disk of guest 101, the clone or restore, and destroys that guest. The original VM
+// reads the disk, which saves two boots.
+func (s *integrityGuest) copyMustHaveContent(want integrity.Expectation) {
 	s.r.t.Helper()
 	s.checkImage(101)
 	disk := strings.Replace(s.row.disk, "1", "2", 1)
@@ -235,12 +239,12 @@ func (s *subject) copyMustHold(want integrity.Expectation) {
 	}
 	if s.row.isVM() {
 		s.must("disk reassign 101 %s 100 --as %s", s.row.disk, disk)
-		s.judge("copy", verify)
+		s.mustVerify("copy", verify)
 		s.remove(disk)
 	} else {
 		s.must("shutdown 100")
-		s.must("start 101") // with the same address
-		s.judge("copy", verify)
+		s.must("start 101") // it has the same IP address as the original
+		s.mustVerify("copy", verify)
 		s.must("stop 101")
 		s.must("start 100")
 	}
@@ -248,7 +252,7 @@ func (s *subject) copyMustHold(want integrity.Expectation) {
 }
 
 // volume returns the workload's volume of a guest, and the guest's node.
-func (s *subject) volume(id model.VMID) (storage.Volume, string) {
+func (s *integrityGuest) volume(id model.VMID) (storage.Volume, string) {
 	t, n3 := s.r.t, s.r.API("n3")
 	t.Helper()
 	_, volid, _ := strings.Cut(s.must("config %d", id).out, "\n"+s.row.disk+": ")
@@ -264,7 +268,7 @@ func (s *subject) volume(id model.VMID) (storage.Volume, string) {
 }
 
 // checkImage checks the metadata of a qcow2 image that is closed, or idle and flushed.
-func (s *subject) checkImage(id model.VMID) {
+func (s *integrityGuest) checkImage(id model.VMID) {
 	s.r.t.Helper()
 	v, node := s.volume(id)
 	if v.Format != "qcow2" {
@@ -279,7 +283,7 @@ func (s *subject) checkImage(id model.VMID) {
 }
 
 // mustBeThin compares the volume's allocation with what the guest has written.
-func (s *subject) mustBeThin() {
+func (s *integrityGuest) mustBeThin() {
 	s.r.t.Helper()
 	v, _ := s.volume(s.id)
 	perCluster := int64(2 * integrity.ClusterSize)

@@ -14,7 +14,7 @@ import (
 )
 
 // move takes the disk to a qcow2 image on another storage, and back.
-func (s *subject) move() {
+func (s *integrityGuest) move() {
 	target := "own"
 	if s.row.storage == target {
 		target = "nas"
@@ -22,12 +22,12 @@ func (s *subject) move() {
 	for _, to := range []struct{ storage, format string }{{target, "qcow2"}, {s.row.storage, s.row.format}} {
 		const move = "disk move 100 %s --delete --storage %s"
 		if s.row.isVM() {
-			done := s.under(s.mirrorLoad(), 0, func() {
+			done := s.underLoad(s.mirrorLoad(), 0, func() {
 				s.must(move+" --format %s", s.row.disk, to.storage, to.format)
 			})
 			s.r.Record("pause in a move", done.LongestPause())
 		} else {
-			s.stopped(move, s.row.disk, to.storage)
+			s.runWhileStopped(move, s.row.disk, to.storage)
 		}
 		conf := s.must("config 100").out
 		if !strings.Contains(conf, s.row.disk+": "+to.storage+":") || strings.Contains(conf, "unused") {
@@ -37,20 +37,21 @@ func (s *subject) move() {
 	}
 }
 
-func (s *subject) resize() {
+func (s *integrityGuest) resize() {
 	const resize = "disk resize 100 %s +%dM"
 	more := s.row.size / 4
 	if s.row.isVM() {
-		s.live(resize, s.row.disk, more/units.MiB)
+		s.runLive(resize, s.row.disk, more/units.MiB)
 	} else { // a mounted file system grows only with CAP_SYS_RESOURCE, which a lab may lack
-		s.stopped(resize, s.row.disk, more/units.MiB)
+		s.runWhileStopped(resize, s.row.disk, more/units.MiB)
 	}
 	s.await(func() error { return s.data.Grow(s.r.ctx(waitTimeout), uint32(more/integrity.ClusterSize)) })
-	s.under(busyLoad, 0, func() {})
+	s.underLoad(busyLoad, 0, func() {})
 }
 
-// pauseOften does what most operations do once. With an I/O thread, about one pause in fifteen loses an interrupt.
-func (s *subject) pauseOften() {
+// pauseOften pauses and resumes the guest repeatedly; most operations do that only once. With an I/O thread, about one
+// pause in fifteen loses an interrupt.
+func (s *integrityGuest) pauseOften() {
 	w := s.start(integrity.Load{Writers: 16, Rate: 1000, NewClusters: 128})
 	monitor := testutil.Value(s.monitor(s.r.ctx(waitTimeout), s.node))(s.r.t)
 	defer monitor.Close()
@@ -59,49 +60,49 @@ func (s *subject) pauseOften() {
 		testutil.Must(s.r.t, monitor.Execute(s.r.ctx(waitTimeout), "cont", nil, nil))
 		s.mustWrite(w, 20)
 	}
-	s.mustHold(w.Stop().Latest(), 0)
+	s.mustHaveContent(w.Stop().Latest(), 0)
 }
 
-// snapshot also clones the snapshot, rolls back to it and deletes it.
-func (s *subject) snapshot() {
-	taken := s.live("snapshot 100 one")
-	s.live("clone 100 101 --snapname one")
-	s.copyMustHold(taken.instant)
+// snapshot takes a snapshot, clones it, rolls back to it and deletes it.
+func (s *integrityGuest) snapshot() {
+	taken := s.runLive("snapshot 100 one")
+	s.runLive("clone 100 101 --snapname one")
+	s.copyMustHaveContent(taken.instant)
 	s.must("rollback 100 one --start")
-	s.mustHold(taken.instant, 1)
-	s.live("snapshots delete 100 one")
+	s.mustHaveContent(taken.instant, 1)
+	s.runLive("snapshots delete 100 one")
 }
 
-func (s *subject) snapshotWithMemory() {
-	taken := s.live("snapshot 100 two --vmstate")
+func (s *integrityGuest) snapshotWithMemory() {
+	taken := s.runLive("snapshot 100 two --vmstate")
 	s.must("rollback 100 two")
-	s.mustHold(taken.instant, 0)
+	s.mustHaveContent(taken.instant, 0)
 	s.must("snapshots delete 100 two")
 }
 
-func (s *subject) migrate() {
-	s.renew()
+func (s *integrityGuest) migrate() {
+	s.replaceUsedDisk()
 	s.migrateUnder(s.mirrorLoad())
 	s.mustHaveLeft()
 }
 
-func (s *subject) migrateUnder(load integrity.Load) {
+func (s *integrityGuest) migrateUnder(load integrity.Load) {
 	if s.row.isVM() {
-		done := s.under(load, 0, func() { s.must("migrate 100 --online --to %s", s.other) })
+		done := s.underLoad(load, 0, func() { s.must("migrate 100 --online --to %s", s.other) })
 		s.r.Record("pause in a migration", done.LongestPause())
 		s.MustOnlyBeOn(s.other)
 		if s.row.isLocal() {
 			s.r.t.Log(regexp.MustCompile(`disks copied \(.*\)`).FindString(s.lastTaskLog(s.node, "qmigrate")))
 		}
 	} else {
-		s.under(load, 1, func() { s.must("migrate 100 --restart --to %s", s.other) })
+		s.underLoad(load, 1, func() { s.must("migrate 100 --restart --to %s", s.other) })
 	}
 	s.node, s.other = s.other, s.node
 }
 
 // migratePaused makes the target activate the images without resuming the guest.
-func (s *subject) migratePaused() {
-	s.under(busyLoad, 0, func() {
+func (s *integrityGuest) migratePaused() {
+	s.underLoad(busyLoad, 0, func() {
 		s.must("suspend 100")
 		s.must("migrate 100 --online --to %s", s.other)
 		s.must("resume 100")
@@ -112,11 +113,11 @@ func (s *subject) migratePaused() {
 }
 
 // migrateByPostcopy makes the target use the images before all memory has arrived.
-func (s *subject) migrateByPostcopy() {
-	s.renew()
-	s.Dirty(busy)
+func (s *integrityGuest) migrateByPostcopy() {
+	s.replaceUsedDisk()
+	s.Dirty(busyDirtyRate)
 	defer s.crawlAfterFirstPass(s.node)()
-	s.under(busyLoad, 0, func() {
+	s.underLoad(busyLoad, 0, func() {
 		s.must("migrate 100 --online --to %s --convergence postcopy --bwlimit 40000 --downtime 20ms", s.other)
 	})
 	s.Dirty(0)
@@ -127,14 +128,14 @@ func (s *subject) migrateByPostcopy() {
 	s.node, s.other = s.other, s.node
 }
 
-func (s *subject) migrateOffline() {
-	s.stopped("migrate 100 --to %s", s.other)
+func (s *integrityGuest) migrateOffline() {
+	s.runWhileStopped("migrate 100 --to %s", s.other)
 	s.node, s.other = s.other, s.node
 	s.mustHaveLeft()
 }
 
 // mustHaveLeft checks the local volumes on both sides of a migration.
-func (s *subject) mustHaveLeft() {
+func (s *integrityGuest) mustHaveLeft() {
 	if !s.row.isLocal() {
 		return
 	}
@@ -147,11 +148,11 @@ func (s *subject) mustHaveLeft() {
 	})
 }
 
-func (s *subject) clone() { s.copyMustHold(s.live("clone 100 101").instant) }
+func (s *integrityGuest) clone() { s.copyMustHaveContent(s.runLive("clone 100 101").instant) }
 
 // linkedClone replaces the guest with a linked clone of itself, and copies a disk whose old data is in the base.
-func (s *subject) linkedClone() {
-	s.renew()
+func (s *integrityGuest) linkedClone() {
+	s.replaceUsedDisk()
 	for _, step := range []string{
 		"shutdown 100", "clone 100 102", "template 102", "destroy 100", "clone 102 100", "start 100",
 	} {
@@ -164,8 +165,8 @@ func (s *subject) linkedClone() {
 	s.move()
 }
 
-func (s *subject) hibernate() {
-	s.under(busyLoad, 0, func() {
+func (s *integrityGuest) hibernate() {
+	s.underLoad(busyLoad, 0, func() {
 		s.must("suspend 100 --todisk")
 		s.MustBe("stopped", s.node, waitTimeout)
 		s.must("start 100")
@@ -173,14 +174,14 @@ func (s *subject) hibernate() {
 }
 
 // backUp restores an archive, and a full and an incremental backup in a repository.
-func (s *subject) backUp() {
-	s.renew()
+func (s *integrityGuest) backUp() {
+	s.replaceUsedDisk()
 	s.r.Shell(s.node, "mkdir /srv/nas/files && sauh storage add dir files --content backup --path /srv/nas/files && "+
 		"echo correct-horse | sauh storage add kopia repo --path /srv/nas/repo --nodes "+s.node)
 	var volumes [3]string
-	var taken [3]outcome
+	var taken [3]writeHistory
 	for i, target := range []string{"files", "repo", "repo"} {
-		taken[i] = s.under(busyLoad, 0, func() { volumes[i] = s.r.newBackup(s.node, "100 --storage "+target) })
+		taken[i] = s.underLoad(busyLoad, 0, func() { volumes[i] = s.r.newBackup(s.node, "100 --storage "+target) })
 		log := s.lastTaskLog(s.node, "vzdump")
 		if incremental := regexp.MustCompile("only the changes of .*" +
 			s.row.disk); incremental.MatchString(log) != (i == 2) {
@@ -189,40 +190,40 @@ func (s *subject) backUp() {
 	}
 	for i, volume := range volumes {
 		s.r.Must(s.node, "backup restore "+volume+" 101 --storage "+s.row.storage)
-		s.copyMustHold(taken[i].instant)
+		s.copyMustHaveContent(taken[i].instant)
 	}
 }
 
-func (s *subject) lastTaskLog(node, kind string) string {
+func (s *integrityGuest) lastTaskLog(node, kind string) string {
 	latest := s.r.Must(node, "api get /nodes/"+node+"/tasks limit=1 typefilter="+kind).out
 	return s.r.Must(node, "task log "+regexp.MustCompile(`UPID:[^"\s]+`).FindString(latest)).out
 }
 
 // replicate creates the replication job if there is none, and waits for its full sync.
-func (s *subject) replicate() {
+func (s *integrityGuest) replicate() {
 	if _, err := s.r.job("100-0"); err == nil {
 		return
 	}
-	s.renew()
-	s.under(busyLoad, 0, func() {
-		s.r.Must(s.node, "replication add 100 --schedule "+notSoon()+" --to "+s.other)
+	s.replaceUsedDisk()
+	s.underLoad(busyLoad, 0, func() {
+		s.r.Must(s.node, "replication add 100 --schedule "+distantSchedule()+" --to "+s.other)
 		s.r.SyncedAfter("100-0", 0)
 	})
 }
 
 // migrateToReplica migrates with few changes since the last sync, and back with many.
-func (s *subject) migrateToReplica() {
+func (s *integrityGuest) migrateToReplica() {
 	s.replicate()
 	s.r.SyncNow(s.node, "100-0")
 	s.migrateUnder(integrity.Load{Writers: 2, Rate: 24, NewClusters: 32})
 	s.r.AwaitReversed("100-0", s.node, s.other)
-	s.under(integrity.Load{Writers: 32, Rate: 1000, NewClusters: 1024}, 0, func() {})
+	s.underLoad(integrity.Load{Writers: 32, Rate: 1000, NewClusters: 1024}, 0, func() {})
 	s.migrateUnder(busyLoad)
 	s.r.AwaitReversed("100-0", s.node, s.other)
 }
 
 // failOver cuts the node's power. Shared storage must keep every flushed write, and a replica those before its sync.
-func (s *subject) failOver() {
+func (s *integrityGuest) failOver() {
 	if s.row.isLocal() {
 		s.replicate()
 	}
@@ -244,5 +245,5 @@ func (s *subject) failOver() {
 	s.r.Eventually("the guest fails over", waitTimeout, func() error {
 		return s.r.asError("n3", s.command("failover 100 --accept-loss --node-is-off --start --to %s", s.node))
 	})
-	s.mustHold(want, 1)
+	s.mustHaveContent(want, 1)
 }

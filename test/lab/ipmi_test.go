@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-// ipmiOf is a node's method as `sauh ha fence list` and the log name it.
+// ipmiOf returns the name of a node's IPMI fence method, as `sauh ha fence list` and the log show it.
 func ipmiOf(node string) string { return "ipmi: " + node + "-ipmi" }
 
 func TestIPMIFenceTestAgainstTheSimulator(t *testing.T) {

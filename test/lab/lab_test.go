@@ -25,15 +25,15 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// waitTimeout is the hang guard of every wait and request. It is not a speed target: it exceeds the two minutes that
-// users allow for a recovery, which is the slowest thing that a test waits for.
+// waitTimeout bounds every wait and request. It only ends a hang and is not a speed target: it exceeds the two minutes
+// that users allow for a recovery, which is the slowest thing that a test waits for.
 const waitTimeout = 3 * time.Minute
 
 // attemptTimeout bounds one request of a polling loop whose peer may never respond, such as a guest that lost power
 // after it accepted the connection. The loop then sends the next one.
 const attemptTimeout = 15 * time.Second
 
-// testLab is a test's handle on a lab. Its methods fail the test on errors.
+// testLab is a test's handle on a lab, a cluster in namespaces on this machine. Its methods fail the test on errors.
 type testLab struct {
 	*labEnv
 	t       *testing.T
@@ -56,8 +56,8 @@ func open(t *testing.T) *testLab {
 	return r
 }
 
-// fresh gives the test its own lab without a cluster. When the test ends, the lab is removed with everything in it, and
-// the test fails if two QEMU processes of one guest ever ran at the same time.
+// fresh gives the test its own lab, whose nodes have not formed a cluster. When the test ends, the lab is removed with
+// everything in it, and the test fails if two QEMU processes of one guest ever ran at the same time.
 func fresh(t *testing.T, kind string, n int) *testLab {
 	t.Helper()
 	overlap(t)
@@ -121,7 +121,7 @@ func (r *testLab) BuildCluster() {
 	}
 }
 
-// leaseTime is the duration of a lease in the cluster's HA profile.
+// leaseTime is the duration of a node's HA lease in the cluster's HA profile.
 func (r *testLab) leaseTime() time.Duration {
 	return testutil.Value(lease.Profile(r.profile))(r.t).Lease
 }
@@ -132,7 +132,7 @@ func (r *testLab) JoinKey(member string) string {
 	return strings.TrimSpace(r.Must(member, "cluster key").out)
 }
 
-// AwaitAgents waits until the agents of these nodes serve their socket.
+// AwaitAgents waits until the agents (Sauh's per-node daemons) of these nodes serve their socket.
 func (r *testLab) AwaitAgents(names ...string) {
 	r.t.Helper()
 	for _, n := range names {
@@ -169,7 +169,7 @@ func (r *testLab) checkHealthAt(node string) error {
 		return err
 	}
 	for _, n := range haStatus.Nodes {
-		if n.Lost != "" { // guests leave such a node
+		if n.Lost != "" { // HA moves guests off such a node
 			return fmt.Errorf("%s: %s lost %s", node, n.Node, n.Lost)
 		}
 	}
@@ -312,7 +312,7 @@ func (r *testLab) unitPIDs(node, unit string) ([]int, error) {
 	return sys.Cgroup(filepath.Join(r.Cgroup(node), "system.slice", unit+".service")).Procs()
 }
 
-// Names of the units of a node.
+// The services of a node: the agent is Sauh's per-node daemon, and the guard is its self-fencing daemon.
 const (
 	agentUnit = "sauh-agent"
 	guardUnit = "sauh-guard"
@@ -410,8 +410,8 @@ const pollInterval = 50 * time.Millisecond
 // starts a program would take a whole core from them.
 const maxPollPause = 500 * time.Millisecond
 
-// Eventually waits until ok returns nil, and returns how long that took. within is a hang guard, usually waitTimeout:
-// the test fails if ok still fails after that long.
+// Eventually waits until ok returns nil, and returns how long that took. The test fails if ok still fails after within,
+// which is usually waitTimeout.
 func (r *testLab) Eventually(what string, within time.Duration, ok func() error) time.Duration {
 	r.t.Helper()
 	begin := time.Now()

@@ -112,7 +112,8 @@ func (g *guest) isolateUntilRecovered() {
 	l.MustBeIntact()
 }
 
-// The server accepts every write that arrives, so only the guard's block of the old QEMU's sockets protects the disk.
+// The server accepts every write that arrives, so the disk is safe only because the guard (the node's self-fencing
+// daemon) blocks the old QEMU's sockets.
 func TestPartitionedOwnersOnNFSNeverWriteAgain(t *testing.T) {
 	r := open(t)
 	st := r.Cluster("n1")
@@ -125,7 +126,8 @@ func TestPartitionedOwnersOnNFSNeverWriteAgain(t *testing.T) {
 	g.On(owner).WithHA().mustSendNothingAfterTakeover("2049")
 }
 
-// The guard cannot block what the kernel writes to a mounted storage, so it resets the node.
+// Late writes are those that reach the storage after their guest was frozen, such as retries by the kernel. The guard
+// cannot block what the kernel writes to a mounted storage, so it resets the node.
 func TestPartitionedOwnersWithLateWritesAreResetBeforeRecovery(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "storage set nas --late-writes yes")

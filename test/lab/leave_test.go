@@ -23,6 +23,7 @@ func (g *guest) AwaitMigration(node string, within time.Duration) {
 	g.MustBe("running", node, waitTimeout)
 }
 
+// The node must not be fenced, which would show as a higher epoch.
 func TestARebootUnderThePolicyMigrateRestartsNoGuest(t *testing.T) { rebootByMigration(open(t)) }
 
 // rebootByMigration reboots n2 cleanly and checks that its guest migrates away and back without a restart. It returns

@@ -95,13 +95,13 @@ func binary(env, name string) (string, error) {
 	return path, nil
 }
 
-// labEnv is a running lab with its sampler and API clients.
+// labEnv is a running lab (a cluster in namespaces on this machine) with its QEMU process sampler and API clients.
 type labEnv struct {
 	*lab.Lab
 	names   []string // of the nodes
 	profile string   // the HA profile; "" is the default
 	sampler *sampler
-	netns   *os.File // the lab's own namespace, from which probes reach guests and nodes
+	netns   *os.File // the lab's own namespace, from which the tests reach guests and nodes
 
 	mu   sync.Mutex
 	apis map[string]nodeAPI // by node; guarded by mu
@@ -148,7 +148,8 @@ func (w *labEnv) close() {
 	}
 }
 
-// probeImage returns the image that guests get a copy of. It is looked up once, because that runs apt-cache.
+// probeImage returns the disk image of the probe guest (the lab's test guest), of which each guest gets a copy. It is
+// looked up once, because that runs apt-cache.
 var probeImage = sync.OnceValues(func() (string, error) {
 	guest, err := binary("SAUH_GUEST_BIN", "sauh-guest")
 	if err != nil {
@@ -157,5 +158,6 @@ var probeImage = sync.OnceValues(func() (string, error) {
 	return image.Build(context.Background(), image.Options{Guest: guest})
 })
 
-// wall converts a CLOCK_BOOTTIME value, as used by the probes and the kernel's process times, to wall-clock time.
-func wall(at time.Duration) time.Time { return time.Now().Add(at - probe.Now()) }
+// wallTime converts a CLOCK_BOOTTIME value, as used by package probe and the kernel's process times, to wall-clock
+// time.
+func wallTime(at time.Duration) time.Time { return time.Now().Add(at - probe.Now()) }

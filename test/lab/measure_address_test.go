@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// After a power cut, the cluster address must answer again no later than an HA guest of the same node.
+// After a power cut, the cluster address (the floating IP address of the API) must answer again no later than an
+// HA-managed guest of the same node.
 func TestMeasureMovingTheClusterAddress(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "cluster address set "+lab.FloatingAddress)

@@ -70,7 +70,7 @@ func cephUnreachable(r *testLab) time.Duration {
 	g := r.guestOnCeph().On(r.names[rand.N(len(r.names))]).WithHA()
 	l := g.StartWriteVerifier()
 	g.losesPath(cephPorts)
-	return stallOf(l.MustBeIntact())
+	return longestStall(l.MustBeIntact())
 }
 
 // containerPowerCut is the time from a power cut until a container on the storage accepts connections again.
@@ -96,7 +96,7 @@ func containerPowerCut(storage string) scenario {
 		c.mustRunOn(lost)
 		l := c.StartWriteVerifier()
 		l.MustProgress(waitTimeout)
-		r.waitOut(rand.N(anyPhase))
+		r.waitOut(rand.N(renewalInterval))
 		since := r.PowerOff(lost)
 		r.Eventually("the container accepts connections", waitTimeout, func() error {
 			conn, err := c.connect(80, pollInterval)

@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// creation is what became of one request to create a guest.
+// creation is the result of one request to create a guest.
 type creation struct {
 	id               model.VMID
 	upid             string

@@ -92,7 +92,7 @@ func (r *testLab) compareDiskSizes(format string, firstID int) {
 			return backUp(g)
 		}},
 		{"replicated migration", func(g *sizedGuest) {
-			r.Must(g.node, fmt.Sprintf("replication add %d --schedule %s --to %s", g.id, notSoon(), g.other))
+			r.Must(g.node, fmt.Sprintf("replication add %d --schedule %s --to %s", g.id, distantSchedule(), g.other))
 			r.SyncedAfter(job(g), 0)
 		}, func(g *sizedGuest) time.Duration {
 			r.SyncNow(g.node, job(g))

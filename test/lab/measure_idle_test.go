@@ -23,7 +23,8 @@ import (
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// Measures the idle cost of an agent and its guard, on a node with 20 guests that halt in their firmware.
+// Measures the idle cost of a node's two daemons, the agent and the guard (for self-fencing), with 20 guests that halt
+// in their firmware.
 func TestMeasureAnIdleAgent(t *testing.T) {
 	const (
 		guests, first = 20, 130
@@ -92,9 +93,10 @@ func (r *testLab) usage(node, unit string) (u usage) {
 	return u
 }
 
-// Keeping the verdict on 1,000 HA resources current may at most double the CPU time of an idle agent. The baseline is
-// the same cluster before the guests are HA-managed, so the figure includes all other costs of HA. The guests are
-// stopped, because no host has the memory; the nodes still check that they could start them.
+// The HA verdict is the cluster's prediction of whether each guest would be recovered (`sauh ha check`). Keeping it
+// current for 1,000 HA resources may at most double the CPU time of an idle agent. The baseline is the same cluster
+// before the guests are HA-managed, so the figure includes all other costs of HA. The guests are stopped, because no
+// host has the memory; the nodes still check that they could start them.
 func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 	const (
 		guests, first = 1000, 1000
@@ -102,7 +104,7 @@ func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 		limit         = 2.0
 	)
 	r := open(t)
-	l, _, _ := r.listenInLab() // with a target, the sender of notifications follows the verdict
+	l, _, _ := r.listenInLab() // with a notification target, the notifier also watches the verdict
 	server := &http.Server{Handler: new(notifytest.Webhook)}
 	go func() { _ = server.Serve(l) }()
 	t.Cleanup(func() { _ = server.Close() })

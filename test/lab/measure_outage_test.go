@@ -9,7 +9,8 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 )
 
-// The longest outage that the manual calls harmless ends just before the guard would freeze the guests.
+// The longest outage that the manual calls harmless ends just before the node's lease expires, when the guard (the
+// node's self-fencing daemon) would freeze the guests.
 func TestMeasureTheLongestHarmlessOutage(t *testing.T) {
 	r, p := open(t), lease.DefaultParams()
 	r.survivesOutage(func() {

@@ -105,13 +105,14 @@ func TestMeasureImageReplication(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.SyncedAfter("149-0", r.SyncedAfter("149-0", 0).Sync)
-	ages, synced := r.age(w, rate, span)
+	ages, synced := r.sampleReplicaAge(w, rate, span)
 	t.Logf("%d syncs in %v at %d MiB/s", synced, span, rate)
 	figure.Times("replica/age", ages).Highest().Within(oldest).Report(t)
 }
 
-// age writes rate MiB/s for span, and samples after each write the replica age that the cluster has recorded.
-func (r *testLab) age(w *deviceWriter, rate int, span time.Duration) (ages []time.Duration, synced int) {
+// sampleReplicaAge writes rate MiB/s for span, and samples after each write the replica age that the cluster has
+// recorded.
+func (r *testLab) sampleReplicaAge(w *deviceWriter, rate int, span time.Duration) (ages []time.Duration, synced int) {
 	r.t.Helper()
 	begin, before := time.Now(), w.next
 	var last api.Replication

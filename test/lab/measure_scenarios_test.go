@@ -13,17 +13,17 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// anyPhase is the lease renewal interval. A fault can occur at any point in it.
-const anyPhase = time.Second
+// renewalInterval is the time between two renewals of a node's HA lease. A fault can occur at any point in it.
+const renewalInterval = time.Second
 
-// suspicion returns the time until the manager records that a node is unresponsive.
-func suspicion(r *testLab) time.Duration {
+// detectionTime returns the time until the HA manager records that a node is unresponsive.
+func detectionTime(r *testLab) time.Duration {
 	st := r.Cluster("n1")
 	lost := r.otherThan(st.Manager, st.Leader)
 	r.Guest(100).On(lost).WithHA()
 	r.AwaitHealthy()
 	manager := r.Cluster(lost).Manager
-	r.waitOut(rand.N(anyPhase))
+	r.waitOut(rand.N(renewalInterval))
 	since := r.PowerOff(lost)
 	return r.Logged(manager, agentUnit, since, lost+" was unresponsive").Sub(since)
 }
@@ -39,15 +39,16 @@ func isolation(r *testLab, node string) time.Time {
 	return since
 }
 
-// hung stops all Sauh processes on a node. Its kernel and guests keep running.
-func hung(r *testLab, node string) time.Time {
+// hangNode stops all Sauh processes on a node. Its kernel and guests keep running.
+func hangNode(r *testLab, node string) time.Time {
 	since := r.Signal(node, guardUnit, syscall.SIGSTOP)
 	r.Signal(node, agentUnit, syscall.SIGSTOP)
 	return since
 }
 
-// hungAgent leaves the guard, so no watchdog resets the node.
-func hungAgent(r *testLab, node string) time.Time { return r.Signal(node, agentUnit, syscall.SIGSTOP) }
+// hangAgent stops only the agent. The guard (the node's self-fencing daemon) keeps feeding the watchdog, so the node is
+// not reset.
+func hangAgent(r *testLab, node string) time.Time { return r.Signal(node, agentUnit, syscall.SIGSTOP) }
 
 // failoverAfter measures the time from a fault of a guest's node until a new QEMU of the guest starts.
 func failoverAfter(inject fault, leader bool) scenario {
@@ -67,7 +68,7 @@ func failoverAfter(inject fault, leader bool) scenario {
 			r.t.Fatalf("%s should be manager and leader: %v; manager %s, leader %s",
 				lost, leader, st.Manager, st.Leader)
 		}
-		r.waitOut(rand.N(anyPhase))
+		r.waitOut(rand.N(renewalInterval))
 		since := inject(r, lost)
 		took := g.AwaitRestart(since)
 		g.MustRespond(waitTimeout)
@@ -77,7 +78,8 @@ func failoverAfter(inject fault, leader bool) scenario {
 	}
 }
 
-// qemuKilled rotates through the nodes, because a second crash on one node within a minute delays the restart.
+// qemuKilled measures the restart of a guest whose QEMU was killed. It rotates through the nodes, because a second
+// crash on one node within a minute delays the restart.
 func qemuKilled(r *testLab) time.Duration {
 	home := r.nextNode()
 	g := r.Guest(100).On(home).WithHA()
@@ -102,11 +104,11 @@ func (r *testLab) nextNode() string {
 	return r.names[0]
 }
 
-// resumeLimit is the target of networksGone.
+// resumeLimit is the target for networkOutage.
 const resumeLimit = 5 * time.Second
 
-// networksGone isolates all nodes for a time, and measures how long after their return the last guest resumes.
-func networksGone(hold time.Duration) scenario {
+// networkOutage isolates all nodes for a time, and measures how long after their return the last guest resumes.
+func networkOutage(hold time.Duration) scenario {
 	return func(r *testLab) time.Duration { return r.isolateAll(hold) }
 }
 

@@ -21,13 +21,14 @@ type idleCost struct {
 	traffic float64 // KiB/s, sent and received on both networks
 }
 
-// What an idle agent costs in clusters of 8 and 32 nodes: the medians of the voters and of the other nodes.
+// Measures what an idle agent costs in clusters of 8 and 32 nodes: the medians of the etcd voters and of the other
+// nodes.
 func TestMeasureIdleNodesByClusterSize(t *testing.T) {
 	nonVoterCPU := map[string]float64{}
 	for _, name := range []string{"8", "32"} {
 		t.Run(name, func(t *testing.T) {
 			size, _ := strconv.Atoi(name)
-			r := sized(t, size, "default")
+			r := openWithNodes(t, size, "default")
 			r.waitOut(10 * time.Second)
 			costs, voting := r.idleCosts(10*time.Second), r.voters("n1")
 			for _, role := range []string{"voter", "non-voter"} {

@@ -42,7 +42,7 @@ func speeds(guests ...*guest) []diskSpeeds {
 	return all
 }
 
-// The cost of a synchronous replica, against the same disk without one and against Ceph.
+// Measures the cost of a synchronous replica, compared with the same disk without one and with Ceph.
 func TestMeasureSynchronousReplication(t *testing.T) {
 	r := open(t)
 	r.ownStorage()

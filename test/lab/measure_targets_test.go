@@ -27,7 +27,7 @@ func measureBaseline(t *testing.T) (b baseline) {
 		b.command = max(b.command, r.Must("n1", "cluster status").took)
 	}
 	r.waitOut(5 * time.Second)
-	b.stall = stallOf(l.MustBeIntact())
+	b.stall = longestStall(l.MustBeIntact())
 	for range 3 {
 		r.Must("n1", "vm stop 100")
 		b.start = max(b.start, r.Must("n1", "vm start 100").took)
@@ -72,7 +72,7 @@ func TestMeasureSpeedTargets(t *testing.T) {
 	const (
 		elsewhere = "QEMU started elsewhere"
 		downtime  = time.Second      // the users' limit for a migration
-		election  = 2 * time.Second  // the longest time in which the store replaces its leader
+		election  = 2 * time.Second  // the longest time that etcd takes to replace its leader
 		pathLoss  = 30 * time.Second // the manual's limit for a guest whose node has lost its storage
 		cephStall = 8 * time.Second  // while Ceph loses its leading monitor, its active manager and an OSD at once
 	)
@@ -143,5 +143,5 @@ func TestMeasureSpeedTargets(t *testing.T) {
 
 // In ten minutes, every retry has reached its longest interval.
 func TestMeasureALongNetworkOutage(t *testing.T) {
-	open(t).recoversWithin(resumeLimit, "networks-gone-long", networksGone(10*time.Minute))
+	open(t).recoversWithin(resumeLimit, "networks-gone-long", networkOutage(10*time.Minute))
 }

@@ -46,7 +46,8 @@ func (r *testLab) recoversWithin(limit time.Duration, name string, measure scena
 	return f
 }
 
-// leaderRecovers reports the fault of base for the node that is HA manager and store leader.
+// leaderRecovers repeats the fault that base measured, on the node that is both HA manager and etcd leader, and reports
+// the time.
 func (r *testLab) leaderRecovers(name string, inject fault, base figure.Figure) {
 	const election = 2 * time.Second
 	f := r.recovery(name, 1, failoverAfter(inject, true))
@@ -59,10 +60,10 @@ func scenarioOf(f figure.Figure) string { return f.Name[len("ha/"):] }
 func TestMeasureRecoveryByLease(t *testing.T) {
 	const limit = 13 * time.Second
 	r := open(t)
-	r.recoversWithin(2500*time.Millisecond, "suspicion", suspicion)
+	r.recoversWithin(2500*time.Millisecond, "suspicion", detectionTime)
 	r.leaderRecovers("lease-leader", powerCut, r.recoversWithin(limit, "lease", failoverAfter(powerCut, false)))
 	r.recoversWithin(limit, "lease-cut-off", failoverAfter(isolation, false))
-	r.recoversWithin(limit, "lease-hung", failoverAfter(hung, false))
+	r.recoversWithin(limit, "lease-hung", failoverAfter(hangNode, false))
 }
 
 func TestMeasureRecoveryByBMC(t *testing.T) {
@@ -72,21 +73,21 @@ func TestMeasureRecoveryByBMC(t *testing.T) {
 	r.leaderRecovers("power-off-leader", powerCut,
 		r.recoversWithin(4*time.Second, "power-off", failoverAfter(powerCut, false)))
 	r.leaderRecovers("cut-off-leader", isolation, r.recoversWithin(limit, "cut-off", failoverAfter(isolation, false)))
-	r.recoversWithin(limit, "hung", failoverAfter(hung, false))
-	r.recoversWithin(limit, "hung-agent", failoverAfter(hungAgent, false))
+	r.recoversWithin(limit, "hung", failoverAfter(hangNode, false))
+	r.recoversWithin(limit, "hung-agent", failoverAfter(hangAgent, false))
 }
 
 func TestMeasureRecoveryWithoutANodeFailure(t *testing.T) {
 	r := open(t)
-	r.recoversWithin(30*time.Second, "storage-hangs", func(r *testLab) time.Duration { return storageLost(r, hangs) })
+	r.recoversWithin(30*time.Second, "storage-hangs", func(r *testLab) time.Duration { return storageLost(r, openHangs) })
 	r.recoversWithin(30*time.Second, "storage-fails", storageFails)
 	r.recovery("qemu-killed", len(r.names), qemuKilled).Within(2 * time.Second).Report(t)
-	r.recoversWithin(resumeLimit, "networks-gone", networksGone(30*time.Second))
+	r.recoversWithin(resumeLimit, "networks-gone", networkOutage(30*time.Second))
 }
 
 func TestMeasureRecoveryWithTheFastProfile(t *testing.T) {
-	r := sized(t, 3, "fast")
-	r.recoversWithin(time.Second, "suspicion-fast", suspicion)
+	r := openWithNodes(t, 3, "fast")
+	r.recoversWithin(time.Second, "suspicion-fast", detectionTime)
 	r.recoversWithin(9*time.Second, "lease-fast", failoverAfter(powerCut, false))
 	r.recoversWithin(9*time.Second, "lease-cut-off-fast", failoverAfter(isolation, false))
 	r.UseBMCs()

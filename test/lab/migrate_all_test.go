@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// Every fault in every phase in which a migration can be held, each in its own lab.
+// Injects every fault in every phase in which a migration can be held, each in its own lab.
 func TestGuestSurvivesEveryMigrationFault(t *testing.T) {
 	for _, phase := range phases() {
 		for _, fault := range slices.Sorted(maps.Keys(faultInjectors())) {

@@ -148,7 +148,7 @@ func TestBusyGuestMigratesByPostcopy(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
 	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
-	g.Dirty(busy)
+	g.Dirty(busyDirtyRate)
 	const limit, pause = 40000, 50 * time.Millisecond
 	// Without compression, a round takes a second.
 	precopy := g.Begin("n1", api.MigrateRequest{
@@ -181,9 +181,9 @@ func TestMultipathMigrationSurvivesLossOfOneNetwork(t *testing.T) {
 	r := open(t)
 	g := r.Guest(101).On("n1")
 	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()
-	g.Dirty(busy)
+	g.Dirty(busyDirtyRate)
 	m := g.Begin("n1", api.MigrateRequest{
-		Target: "n2", Online: true, BandwidthKiB: slow, Multipath: "1", Downtime: 300 * time.Millisecond,
+		Target: "n2", Online: true, BandwidthKiB: slowBandwidth, Multipath: "1", Downtime: 300 * time.Millisecond,
 	})
 	var seen int64
 	m.progress(func(p model.Progress) bool {

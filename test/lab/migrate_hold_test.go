@@ -24,35 +24,35 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// slow is a bandwidth in KiB/s at which a migration takes several seconds.
-const slow = 20_000
+// slowBandwidth is a bandwidth in KiB/s at which a migration takes several seconds.
+const slowBandwidth = 20_000
 
-// crawl is a bandwidth in KiB a second at which a migration stays in pre-copy until the test changes its parameters.
-const crawl = 256
+// crawlBandwidth is a bandwidth in KiB/s at which a migration stays in pre-copy until the test changes its parameters.
+const crawlBandwidth = 256
 
 // hold starts a migration and returns when it is in the phase. It stays there until resume, because a process that it
 // needs is stopped. The phases "disks" and "postcopy" are only prolonged, by the bandwidth limit.
 func (b migrationFault) hold(g *guest) *migration {
 	g.r.t.Helper()
-	req := api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slow, Downtime: 300 * time.Millisecond}
+	req := api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: slowBandwidth, Downtime: 300 * time.Millisecond}
 	switch b.phase {
 	case "postcopy": // more dirty memory than is sent before the switch
-		g.DirtyOver(96, busy)
+		g.DirtyOver(96, busyDirtyRate)
 		defer g.crawlAfterFirstPass("n1")()
 		req.Convergence, req.Downtime = "postcopy", 50*time.Millisecond
 	case "switchover": // with more left than the socket buffers hold
-		g.Dirty(busy)
-		req.BandwidthKiB, req.Compression = crawl, "none"
+		g.Dirty(busyDirtyRate)
+		req.BandwidthKiB, req.Compression = crawlBandwidth, "none"
 	case "ownership":
-		req.BandwidthKiB = crawl
+		req.BandwidthKiB = crawlBandwidth
 	case "precopy":
-		g.Dirty(busy)
-		req.BandwidthKiB = crawl
+		g.Dirty(busyDirtyRate)
+		req.BandwidthKiB = crawlBandwidth
 	case "prepare":
-		g.Dirty(busy)
+		g.Dirty(busyDirtyRate)
 		defer g.r.stopIncomingQEMUs(req.Target)()
 	default:
-		g.Dirty(busy)
+		g.Dirty(busyDirtyRate)
 	}
 	m := g.Begin("n1", req)
 	switch b.phase {
@@ -66,7 +66,7 @@ func (b migrationFault) hold(g *guest) *migration {
 		m.holdOwning()
 	case "postcopy":
 		m.awaitData(b.phase)
-		m.r.sampler.markLeft(g.id, m.from)
+		m.r.sampler.markMigratedAway(g.id, m.from)
 	default:
 		m.awaitData(b.phase)
 	}
@@ -89,7 +89,7 @@ func (g *guest) crawlAfterFirstPass(node string) (end func()) {
 				continue
 			}
 			if passes++; passes == 2 { // a failure shows as a migration without post-copy
-				_ = source.Execute(ctx, "migrate-set-parameters", map[string]int{"max-bandwidth": crawl << 10}, nil)
+				_ = source.Execute(ctx, "migrate-set-parameters", map[string]int{"max-bandwidth": crawlBandwidth << 10}, nil)
 			}
 		}
 	})
@@ -141,7 +141,7 @@ func (m *migration) holdCopying() {
 	source := m.source()
 	defer source.Close()
 	m.freeze()
-	m.limit(source, slow<<10)
+	m.limit(source, slowBandwidth<<10)
 }
 
 // holdSwitching stops the target's QEMU and then allows the source so long a downtime that it pauses the guest at once.
@@ -163,7 +163,8 @@ func (m *migration) holdSwitching() {
 	m.r.t.Fatal("the source did not pause the guest")
 }
 
-// holdOwning stops the target's agent, which would end the phase, and lets the memory transfer finish.
+// holdOwning holds the migration in the phase "ownership", in which the guest is reassigned to the target node. It
+// stops the target's agent, which would end that phase, and lets the memory transfer finish.
 func (m *migration) holdOwning() {
 	m.r.t.Helper()
 	m.awaitData("precopy")
@@ -267,8 +268,8 @@ func (m *migration) task() (model.Task, error) {
 	return m.r.API(m.from).Task(m.r.ctx(waitTimeout), m.upid)
 }
 
-// reach waits for a matching progress report. It returns false if the migration ends first.
-func (m *migration) reach(fits func(model.Progress) bool) (last model.Task, ok bool) {
+// awaitProgressOrEnd waits for a matching progress report. It returns false if the migration ends first.
+func (m *migration) awaitProgressOrEnd(fits func(model.Progress) bool) (last model.Task, ok bool) {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for begin := time.Now(); time.Since(begin) < waitTimeout; <-tick.C {

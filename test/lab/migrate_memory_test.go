@@ -13,7 +13,8 @@ import (
 	"syscall"
 )
 
-// memoryGroups is the cgroup v1 memory hierarchy. It can limit a process that stays in the guard's v2 cgroup.
+// memoryGroups is the cgroup v1 memory hierarchy. It can limit a process that must stay in the v2 cgroup of the guard
+// (the node's self-fencing daemon).
 const memoryGroups = "/sys/fs/cgroup/memory"
 
 // fillMemory uses up the memory available to the target's QEMU, until the kernel kills it.

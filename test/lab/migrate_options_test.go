@@ -51,7 +51,7 @@ func (g *guest) keepsToTheBandwidthLimit() {
 		if strings.Contains(a.out+a.err, "WARN") {
 			t.Errorf("the migration warned: %s", a)
 		}
-		// The probe guest's memory is larger than this, also when it is compressed.
+		// The test guest's memory is larger than this, even when it is compressed.
 		if minimum := 16 << 20 * time.Second / limit; a.took < minimum {
 			t.Errorf("%s: the migration took %s, less than the %s that the limit allows", flags, a.took, minimum)
 		}

@@ -75,8 +75,8 @@ func TestInterruptedMigrationLeavesGuestOnExactlyOneNode(t *testing.T) {
 	}
 }
 
-// busy is a dirty rate in MiB/s beyond what the guest can reach, so that pre-copy needs several rounds.
-const busy = 4000
+// busyDirtyRate is a dirty rate in MiB/s beyond what the guest can reach, so that pre-copy needs several rounds.
+const busyDirtyRate = 4000
 
 // migration is a migration in progress.
 type migration struct {
@@ -90,7 +90,7 @@ type migration struct {
 // progress waits for a matching progress report.
 func (m *migration) progress(fits func(model.Progress) bool) model.Task {
 	m.r.t.Helper()
-	last, ok := m.reach(fits)
+	last, ok := m.awaitProgressOrEnd(fits)
 	if !ok {
 		m.r.t.Fatalf("the migration was not observed in progress: %+v", last)
 	}
@@ -134,7 +134,7 @@ func (g *guest) MustOnlyBeOn(node string) {
 			return nil
 		})
 	}
-	// A leftover migration intent would block the next migration.
+	// A leftover migration record would block the next migration.
 	if err := g.checkMigratable(node); err != nil {
 		g.r.t.Errorf("guest %d cannot be modified: %v", g.id, err)
 	}
@@ -175,7 +175,7 @@ func TestImpossibleMigrationIsRefusedAndChangesNothing(t *testing.T) {
 	r.Refused("n2", "vm migrate 199 --to n2", "199", "does not exist")
 	r.Refused("n2", "vm migrate 101", "--to")
 	r.Refused("n2", "vm migrate 119 --to n2", "vmbr7", "does not exist", "n2")
-	// losing the store's leader would cause a no-quorum error instead
+	// losing the etcd leader would cause a no-quorum error instead
 	target := r.otherThan("n1", r.Cluster("n1").Leader)
 	from := r.otherThan("n1", target)
 	r.PowerOff(target)

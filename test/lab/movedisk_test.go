@@ -28,7 +28,7 @@ func TestUnusedVolumesMigrateWithTheirGuestOrNotAtAll(t *testing.T) {
 	r.Shell("n1", "mkdir -p "+images+"; cd "+images+
 		"; echo kept >vm-142-disk-7.raw; truncate -s 1M vm-142-disk-7.raw; head -c 40M /dev/urandom >vm-142-disk-8.raw")
 	r.Must("n1", "vm disk rescan 142")
-	r.Must("n1", "vm disk move 142 virtio0 --delete --storage own") // else the others stay
+	r.Must("n1", "vm disk move 142 virtio0 --delete --storage own") // otherwise the unused volumes stay on the source
 	sums := "sha256sum " + images + "/vm-142-disk-[78].raw"
 	before := r.Shell("n1", sums)
 	m := g.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: 2000})

@@ -26,7 +26,7 @@ func networkCuts(leader string) []networkCut {
 	}
 }
 
-// BenchmarkSwitchFailure of the store checks how long the switch to the other network takes.
+// The store's BenchmarkSwitchFailure checks how long the switch to the other network takes.
 func TestClusterWorksWithEitherNetworkDown(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "vm create 118 --name idle --memory 64")
@@ -55,7 +55,7 @@ func TestClusterWorksWithEitherNetworkDown(t *testing.T) {
 	r.AwaitPaths()
 }
 
-// AwaitPaths waits until every connection of the store goes over both networks.
+// AwaitPaths waits until every etcd connection has a multipath TCP subflow on each of the two networks.
 func (r *testLab) AwaitPaths() {
 	r.t.Helper()
 	for _, n := range nodes() {

@@ -10,7 +10,8 @@ import (
 	"sauh.dev/sauh/internal/lab/provision"
 )
 
-// noLateWrites is for a server that never fails. No write stays in flight for long, so a hung node need not be reset.
+// noLateWrites declares that no write can reach the storage after its guest was frozen. That holds for a server that
+// never fails, since no write stays in flight for long. A hung node then need not be reset.
 const noLateWrites = " --late-writes no"
 
 // startNFS starts an NFS server on a node and adds the storage vms on it. The nodes' kernel cannot mount NFS, so QEMU
@@ -22,8 +23,8 @@ func (r *testLab) startNFS(server, options string) {
 	r.Must("n1", "storage add nfs vms --server "+address+" --export "+provision.NFSExport+" --client qemu"+options)
 }
 
-// Only the lease and the guard prevent two writers of an image on NFS: neither the server nor QEMU's client supports
-// locks.
+// Only the HA lease and the guard (the node's self-fencing daemon) prevent two writers of an image on NFS: neither the
+// server nor QEMU's client supports locks.
 func TestGuestOnNFSSurvivesNodeFailure(t *testing.T) {
 	r := open(t)
 	st := r.Cluster("n1")

@@ -83,7 +83,7 @@ func TestALostNodeAndItsFailoverAreNotified(t *testing.T) {
 		}
 		return texts
 	}
-	// Doctor's report comes last, so by then a repeated notification would have arrived.
+	// The notification from `sauh doctor` comes last, so by then a repeated notification would have arrived.
 	for _, title := range []string{fenced, failover, unprotected, "[rt] " + sender + ": A node is offline"} {
 		r.Eventually(title, waitTimeout, func() error {
 			if len(received(title)) == 0 {

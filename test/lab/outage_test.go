@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// survivesOutage checks that n3 and its guest are unaffected by a short outage. silence unplugs n3's cables and waits.
+// survivesOutage checks that n3 and its guest are unaffected by a short outage. disconnect unplugs n3's cables and
+// waits.
 func (r *testLab) survivesOutage(disconnect func()) {
 	t := r.t
 	g := r.Guest(100).On("n3").WithHA()
@@ -68,7 +69,7 @@ func TestOnlyAnOutageLongerThanTheLeaseTriggersRecovery(t *testing.T) {
 	l.MustBeIntact()
 }
 
-// epoch returns how often a node was fenced.
+// epoch returns a node's epoch, which counts how often it was fenced.
 func (r *testLab) epoch(node string) uint64 {
 	r.t.Helper()
 	for _, n := range r.Cluster("n1").Nodes {

@@ -76,7 +76,7 @@ func TestWithoutAQuorumReadsWorkAndWritesAreRefused(t *testing.T) {
 	if q := unmanaged.QEMU(); q.pid != unmanagedWas.pid || !q.frozenAt.IsZero() {
 		t.Errorf("the non-HA guest's process changed from %v to %v", &unmanagedWas, &q)
 	}
-	r.Record("guest stall", stallOf(unmanagedLedger.MustBeIntact()))
+	r.Record("guest stall", longestStall(unmanagedLedger.MustBeIntact()))
 	managedLedger.MustBeIntact()
 	r.AwaitHealthy()
 	if now := r.dumpConfig(); now != before {

@@ -48,7 +48,7 @@ func (r *testLab) mustContain(node, command string, want ...string) {
 	}
 }
 
-// restartAgent returns when the node's next agent has started as a member.
+// restartAgent restarts a node's agent, and returns when it has started as a cluster member.
 func (r *testLab) restartAgent(node string) time.Time {
 	r.t.Helper()
 	since := r.Signal(node, agentUnit, syscall.SIGTERM)
@@ -61,7 +61,7 @@ func (r *testLab) replaceAddress(node, device, old, next string) {
 	r.Shell(node, fmt.Sprintf("ip address delete %s/24 dev %s && ip address add %s/24 dev %[2]s", old, device, next))
 }
 
-// enableNodeFirewalls enables the nodes' firewalls, which admit only members to the store.
+// enableNodeFirewalls enables the nodes' firewalls, which let only cluster members connect to etcd.
 func (r *testLab) enableNodeFirewalls() {
 	r.t.Helper()
 	r.Must("n1", "api put /cluster/firewall/options enable=1")

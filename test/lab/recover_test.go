@@ -25,7 +25,8 @@ func (r *testLab) awaitNoQuorum(node string) {
 	})
 }
 
-// awaitSuperseded waits until a node has left the old cluster and says what to do.
+// awaitSuperseded waits until a node has learned that a recovered cluster replaced its own, and reports that it
+// must join again.
 func (r *testLab) awaitSuperseded(node string) {
 	r.t.Helper()
 	r.Eventually(node+" learns of the recovery", waitTimeout, func() error {
@@ -86,7 +87,7 @@ func TestTheSurvivorOfALostMajorityRecoversAndTheMajorityReturns(t *testing.T) {
 		l.MustProgress(waitTimeout)
 	}
 
-	// The lost nodes return with a quorum of their own, and only the storage can tell them.
+	// The lost nodes return with a quorum of their own, and can learn of the recovery only from the shared storage.
 	r.Unplug("n1")
 	since := r.PowerOn("n2")
 	r.PowerOn("n3")

@@ -23,7 +23,7 @@ const (
 		": the file is truncated to 20000 bytes"
 )
 
-// truncateStore damages the store of nodes whose agents are between two runs.
+// truncateStore truncates the etcd database of these nodes, and restarts their agents (Sauh's per-node daemons).
 func (r *testLab) truncateStore(nodes ...string) time.Time {
 	r.t.Helper()
 	since := time.Now()
@@ -103,7 +103,7 @@ func TestADamagedStoreResynchronizesUnderARunningGuest(t *testing.T) {
 	if out := r.HowTo(repairPage, "One node is damaged").Run("n3"); !strings.Contains(out, "ok, ") {
 		t.Errorf("the status lacks the store:\n%s", out)
 	}
-	r.PowerOff(r.otherThan("n3")) // the new copy counts
+	r.PowerOff(r.otherThan("n3")) // quorum now depends on the resynchronized member
 	r.awaitCreate("n3", "101")
 	l.MustProgress(waitTimeout)
 	l.MustBeIntact()

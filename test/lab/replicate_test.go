@@ -40,8 +40,8 @@ func (r *testLab) SyncedAfter(id string, at int64) (s model.ReplicationState) {
 	return s
 }
 
-// notSoon is a schedule that is not due during a test.
-func notSoon() string { return time.Now().Add(12 * time.Hour).Format("15:04") }
+// distantSchedule is a schedule that is not due during a test.
+func distantSchedule() string { return time.Now().Add(12 * time.Hour).Format("15:04") }
 
 // SyncNow runs one cycle of a job to its end. It fails while another operation has the guest locked.
 func (r *testLab) SyncNow(node, id string) {

@@ -56,7 +56,7 @@ func (g *guest) partitionFromReplica(l *writeVerifier) (f api.Failover) {
 	r.t.Helper()
 	r.Unplug("n1")
 	_, _ = l.running.Stop()
-	f = r.failedOver("n3", g, waitTimeout, func(api.Failover) bool { return true })
+	f = r.awaitFailover("n3", g, waitTimeout, func(api.Failover) bool { return true })
 	r.Eventually("the guest runs on n2", waitTimeout, func() error { // n1 has only its stale view
 		row, err := g.FindAt("n3")
 		if err == nil && (row.Node != "n2" || row.Status != "running") {
@@ -70,7 +70,7 @@ func (g *guest) partitionFromReplica(l *writeVerifier) (f api.Failover) {
 
 	after := g.StartWriteVerifier()
 	r.Plug("n1")
-	f = r.failedOver("n3", g, waitTimeout, func(f api.Failover) bool { return f.Settled })
+	f = r.awaitFailover("n3", g, waitTimeout, func(f api.Failover) bool { return f.Settled })
 	r.AwaitReversed(g.id.String()+"-0", "n2", "n1")
 	r.t.Log(r.Must("n3", "replication list").out)
 	after.MustBeIntact()

@@ -16,7 +16,7 @@ func TestHAMigratesAReplicatedGuestWithItsSnapshots(t *testing.T) {
 	r.Must("n1", "vm disk move 149 virtio0 --delete --storage tank")
 	r.Must("n1", "vm snapshot 149 first")
 	r.Refused("n1", "vm migrate 149 --to n3 --online", "has snapshots", "sauh replication add 149 --to n3")
-	r.Must("n1", "replication add 149 --to n3 --schedule "+notSoon())
+	r.Must("n1", "replication add 149 --to n3 --schedule "+distantSchedule())
 	r.Must("n1", "replication run 149-0") // waits for the first sync
 	g.WithHA()
 	boot, l := g.MustRespond(waitTimeout).BootID, g.StartWriteVerifier()

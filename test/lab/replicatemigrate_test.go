@@ -26,9 +26,9 @@ func TestABusyReplicatedGuestMigratesOnlyItsChanges(t *testing.T) {
 		{integrityRow{"zfs", "tank", "raw", 256 * units.MiB, "scsi1", webOptions}, 256},
 	} {
 		t.Run(c.row.name, func(t *testing.T) {
-			s := newSubject(open(t), c.row)
+			s := newIntegrityGuest(open(t), c.row)
 			s.addOldData(c.oldMiB)
-			s.r.Must(s.node, "replication add 100 --schedule "+notSoon()+" --to "+s.other)
+			s.r.Must(s.node, "replication add 100 --schedule "+distantSchedule()+" --to "+s.other)
 			s.r.SyncedAfter("100-0", 0)
 			s.migrateOnlyChanges(func() { s.must("migrate 100 --online --bwlimit 30000 --to %s", s.other) })
 			s.WithHA()
@@ -44,7 +44,7 @@ func TestABusyReplicatedGuestMigratesOnlyItsChanges(t *testing.T) {
 }
 
 // addOldData appends data that does not change to the workload's disk.
-func (s *subject) addOldData(mib int) {
+func (s *integrityGuest) addOldData(mib int) {
 	s.must("disk resize 100 %s +%dM", s.row.disk, mib)
 	monitor := testutil.Value(s.monitor(s.r.ctx(waitTimeout), s.node))(s.r.t)
 	defer monitor.Close()
@@ -60,7 +60,7 @@ func (s *subject) addOldData(mib int) {
 }
 
 // sentBytes is what a node has sent on its physical interfaces.
-func (s *subject) sentBytes(node string) (sum int64) {
+func (s *integrityGuest) sentBytes(node string) (sum int64) {
 	const counters = `cd /sys/class/net; for i in *; do [ -e $i/bridge -o -e $i/tun_flags -o $i = lo ] ||
 		cat $i/statistics/tx_bytes; done`
 	for field := range strings.FieldsSeq(s.r.Shell(node, counters)) {
@@ -69,7 +69,7 @@ func (s *subject) sentBytes(node string) (sum int64) {
 	return sum
 }
 
-func (s *subject) migrateOnlyChanges(migrate func()) {
+func (s *integrityGuest) migrateOnlyChanges(migrate func()) {
 	t := s.r.t
 	var sent int64
 	var next model.ReplicationState
@@ -77,8 +77,8 @@ func (s *subject) migrateOnlyChanges(migrate func()) {
 	load := integrity.Load{Writers: 16, Rate: 600, NewClusters: 512}
 	w := s.start(load)
 	s.mustWrite(w, 1000) // so that the migration's sync takes a while
-	s.mustHold(w.Stop().Latest(), 0)
-	done := s.under(load, 0, func() {
+	s.mustHaveContent(w.Stop().Latest(), 0)
+	done := s.underLoad(load, 0, func() {
 		sent = -s.sentBytes(s.node)
 		migrate()
 		s.r.AwaitReversed("100-0", s.other, s.node)

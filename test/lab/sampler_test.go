@@ -20,7 +20,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// sampleInterval is how often the sampler reads every node.
+// sampleInterval is how often the sampler reads the guests' cgroups on every node.
 const sampleInterval = 50 * time.Millisecond
 
 // vcpuBusy is the CPU time per sample from which a vCPU counts as running. A stopped one uses none, and monitor queries
@@ -38,16 +38,16 @@ type process struct {
 	pid      int // host PID
 	incoming bool
 	cephOnly bool      // it was started with all writable disks on Ceph
-	started  time.Time // by the kernel
-	first    time.Time // seen alive
-	last     time.Time // seen alive
+	started  time.Time // according to the kernel
+	first    time.Time // when it was first seen alive
+	last     time.Time // when it was last seen alive
 	frozen   bool      // at the last sample
 	// frozenAt is when it was last seen to freeze, thawedAt when it was last seen
 	// running after that; both may be zero.
 	frozenAt, thawedAt time.Time
 	cpu                time.Duration // of its virtual CPUs at the last sample
 	busy               int           // samples in a row in which they ran
-	left               bool          // the guest has migrated away by post-copy
+	migratedAway       bool          // the guest has migrated away by post-copy
 }
 
 func (p *process) String() string {
@@ -181,7 +181,7 @@ func (s *sampler) sample() {
 func (s *sampler) isIdle(p *process) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return p.left && p.busy < busySamples
+	return p.migratedAway && p.busy < busySamples
 }
 
 func (s *sampler) guests(node string) string {
@@ -254,14 +254,14 @@ func (s *sampler) update(node string, id model.VMID, pid int, frozen, freezerOn 
 	return p
 }
 
-// markLeft records that a guest has left its process on a node by post-copy. That process only sends memory, so it
-// violates the invariant only if its vCPUs run.
-func (s *sampler) markLeft(id model.VMID, node string) {
+// markMigratedAway records that a guest has left its process on a node by post-copy. That process only sends memory, so
+// it violates the invariant only if its vCPUs run.
+func (s *sampler) markMigratedAway(id model.VMID, node string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range s.live {
 		if p.vmid == id && p.node == node {
-			p.left = true
+			p.migratedAway = true
 		}
 	}
 }
@@ -382,7 +382,7 @@ func origin(pid int) (started time.Time, args []string, ok bool) {
 		return time.Time{}, nil, false
 	}
 	const tick = 10 * time.Millisecond // USER_HZ is 100 on every Linux
-	return wall(time.Duration(ticks) * tick), strings.Split(string(line), "\x00"), true
+	return wallTime(time.Duration(ticks) * tick), strings.Split(string(line), "\x00"), true
 }
 
 // vcpuTime returns the CPU time of a QEMU's vCPU threads, which it finds by name. ok is false for a process without

@@ -17,8 +17,8 @@ import (
 	"sauh.dev/sauh/internal/lab"
 )
 
-// sized gives the test a healthy cluster of n nodes with an HA profile.
-func sized(t *testing.T, n int, profile string) *testLab {
+// openWithNodes gives the test a healthy cluster of n nodes with an HA profile.
+func openWithNodes(t *testing.T, n int, profile string) *testLab {
 	t.Helper()
 	r := fresh(t, "size", n)
 	r.profile = profile
@@ -27,7 +27,7 @@ func sized(t *testing.T, n int, profile string) *testLab {
 	return r
 }
 
-// voters returns the nodes with a vote, as node sees them.
+// voters returns the voting etcd members, as node sees them.
 func (r *testLab) voters(node string) (names []string) {
 	for _, n := range r.Cluster(node).Nodes {
 		if n.Votes > 0 {
@@ -38,10 +38,10 @@ func (r *testLab) voters(node string) (names []string) {
 }
 
 func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
-	// With the default profile, the idle nodes take more than one slow core. On two, the last joins can then
-	// starve the guards, and the watchdogs reset the nodes.
+	// With the default profile, the idle nodes take more than one slow core. On two cores, the last joins can then
+	// starve the guards (the self-fencing daemons that feed the watchdogs), so that the nodes are reset.
 	exclusive(t)
-	r := sized(t, lab.MaxNodes, "slow")
+	r := openWithNodes(t, lab.MaxNodes, "slow")
 	if got := r.voters("n32"); !slices.Equal(got, r.names[:voters.Max]) {
 		t.Fatalf("the voters are %v, want the first five nodes", got)
 	}
@@ -71,7 +71,7 @@ func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
 	r.Must("n3", "vm create 101 --memory 32")
 	l.MustBeIntact()
 
-	// The new voter counts: two more can fail.
+	// The promoted voter counts towards quorum, so two more voters can fail.
 	r.PowerOff("n4")
 	r.PowerOff("n5")
 	r.Eventually("a non-voter writes with three of five voters", waitTimeout, func() error {
@@ -79,18 +79,19 @@ func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
 		return err
 	})
 	for _, n := range r.Cluster("n1").Nodes {
-		if n.Epoch != startEpoch(st, n.Name) && !slices.Contains([]string{"n3", "n4", "n5", "n32"}, n.Name) {
+		if n.Epoch != epochOf(st, n.Name) && !slices.Contains([]string{"n3", "n4", "n5", "n32"}, n.Name) {
 			t.Errorf("%s was fenced although it never failed", n.Name)
 		}
 	}
 }
 
-func startEpoch(st api.ClusterStatus, node string) uint64 {
+// epochOf returns a node's epoch, which counts how often it was fenced.
+func epochOf(st api.ClusterStatus, node string) uint64 {
 	return st.Nodes[slices.IndexFunc(st.Nodes, func(n api.NodeStatus) bool { return n.Name == node })].Epoch
 }
 
 func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
-	r := sized(t, 8, "default")
+	r := openWithNodes(t, 8, "default")
 	r.Must("n6", "vm create 100 --memory 32 --name kept")
 	r.Must("n8", "cluster leave --yes")
 	r.mustBeStandalone("n8")
@@ -137,7 +138,7 @@ func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
 }
 
 func TestNonVoterSurvivesNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
-	r := sized(t, 6, "default")
+	r := openWithNodes(t, 6, "default")
 	epoch := r.epoch("n6")
 	awaitPaths := func(perConnection int) {
 		t.Helper()

@@ -40,9 +40,9 @@ var (
 // soakRow is a kind of storage, which gets one VM and one container.
 type soakRow struct {
 	name        string
-	home        string // the storage
+	home        string // the ID of the storage on which the guests start
 	backend     string // of package provision, if the storage needs a server
-	replication string // the mode of the guests' jobs
+	replication string // the mode of the guests' replication jobs
 }
 
 var soakRows = []soakRow{
@@ -59,13 +59,15 @@ func (row soakRow) hasHA() bool { return row.name != "local" }
 
 func isLocalStorage(name string) bool { return name == "own" || name == "tank" }
 
-// soak is a lab whose guests all run the integrity workload.
+// soak is the lab of the soak test. All its guests run the integrity workload: parallel writes to a disk that is later
+// read back and verified.
 type soak struct {
 	*testLab
 	guests   []*soakGuest
 	storages []string
 	setAside []setAsideDisk
-	// restored are the backups that were checked, and reported the leftovers that have already failed the test.
+	// restored holds the backups that were checked. reported holds the leftover volumes and files that have already
+	// failed the test.
 	restored, reported map[string]bool
 	counts             map[string]int // for the summary
 }
@@ -204,10 +206,11 @@ func (s *soak) create(row soakRow, kind model.GuestKind, id model.VMID) {
 	s.t.Logf("%s: created %v on %s", clock(), g, node)
 }
 
-// onHost marks a context whose connections go to the test's own server of the workload, which reads copies.
+// onHost marks a context whose connections go to the test's own integrity.Server instead of a guest's. That server
+// reads the disks of clones and restores.
 type onHost struct{}
 
-// prepare writes the old data, and sets up what brings the guest back after a fault.
+// prepare writes the disk's initial data, and configures what restarts the guest after a fault.
 func (s *soak) prepare(g *soakGuest, seed uint64, host string) {
 	config := integrity.Config{
 		Target: g.ip, Device: guestDevices[g.disk], Size: 32 * units.MiB, OldClusters: 16, Seed: seed + uint64(g.id),
@@ -218,7 +221,7 @@ func (s *soak) prepare(g *soakGuest, seed uint64, host string) {
 			return s.dial(ctx, network, address)
 		},
 	}
-	(&subject{guest: g.guest}).await(func() (err error) {
+	(&integrityGuest{guest: g.guest}).await(func() (err error) {
 		g.data, err = integrity.Prepare(s.ctx(waitTimeout), config)
 		return err
 	})
@@ -226,7 +229,7 @@ func (s *soak) prepare(g *soakGuest, seed uint64, host string) {
 	if g.replication != "" {
 		options := "--mode sync"
 		if g.replication == "scheduled" { // only the soak syncs, so it knows what a failover may lose
-			options = "--schedule " + notSoon()
+			options = "--schedule " + distantSchedule()
 		}
 		s.Must(node, fmt.Sprintf("replication add %d --to %s %s", g.id, s.nodeAfter(node, 1), options))
 		s.SyncNow(node, g.jobID())

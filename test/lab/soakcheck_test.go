@@ -32,7 +32,7 @@ func (r *soakRound) check() {
 			r.counts["tasks failed: "+p.failed]++
 		}
 	}
-	r.await("every guest is running", r.recovered, r.startOwed, r.guestsRun)
+	r.await("every guest is running", r.recovered, r.startStoppedGuests, r.guestsRun)
 	for _, p := range r.parts {
 		p.checkDisk()
 	}
@@ -87,7 +87,7 @@ func (s *soak) await(what string, checks ...func() error) {
 	}))
 }
 
-// needsOperator records a case in which the manual leaves something to the operator. Only a fault may cause one.
+// needsOperator records a case in which the manual requires manual intervention. Only a fault may cause one.
 func (r *soakRound) needsOperator(what, detail string) {
 	r.counts["NEEDED AN OPERATOR: "+what]++
 	if r.t.Logf("needs an operator: %s: %s", what, detail); !r.faulted.Load() {
@@ -95,7 +95,7 @@ func (r *soakRound) needsOperator(what, detail string) {
 	}
 }
 
-// recovered requires healthy nodes and storages, no running task and no lock.
+// recovered returns an error unless nodes and storages are healthy, no task is running and no guest is locked.
 func (s *soak) recovered() error {
 	for _, n := range s.names {
 		if err := s.checkHealthAt(n); err != nil {
@@ -128,7 +128,8 @@ func (s *soak) recovered() error {
 	return err
 }
 
-// guestsRun requires that each guest has processes on its own node only, and that HA would recover it.
+// guestsRun returns an error unless each guest has processes only on its own node, and HA would recover it. An
+// HA-managed guest must be registered with the guard (the node's self-fencing daemon).
 func (s *soak) guestsRun() error {
 	for _, g := range s.guests {
 		row, err := g.Find()
@@ -140,7 +141,7 @@ func (s *soak) guestsRun() error {
 			return !populated
 		})
 		if row.Status != "running" || cmp.Or(row.QMPStatus, "running") != "running" || row.Frozen ||
-			!slices.Equal(on, []string{row.Node}) || g.hasHA() && (row.HAStatus != "started" || !g.guarded(row.Node)) {
+			!slices.Equal(on, []string{row.Node}) || g.hasHA() && (row.HAStatus != "started" || !g.registeredWithGuard(row.Node)) {
 			return fmt.Errorf("%v is %s (%s) on %s, HA state %q, with processes on %v", g, row.Status, row.QMPStatus,
 				row.Node, row.HAStatus, on)
 		}
@@ -170,9 +171,10 @@ func (g *soakGuest) replicaReady() error {
 	return err
 }
 
-// startOwed gives the last command of each task that stopped its guest on purpose. It also starts a guest without HA
-// whose reboot or rollback was interrupted, because Sauh does not. It leaves a node that has booted to start its own.
-func (r *soakRound) startOwed() error {
+// startStoppedGuests starts each guest that an interrupted task had stopped on purpose. It also starts a guest without
+// HA whose reboot or rollback was interrupted, because Sauh does not. It skips guests without HA whose node has
+// rebooted, because that node starts them.
+func (r *soakRound) startStoppedGuests() error {
 	for _, p := range r.parts {
 		if !p.needsStart && (p.hasHA() || p.failed != "reboot" && p.failed != "rollback") {
 			continue
@@ -195,7 +197,7 @@ func (r *soakRound) startOwed() error {
 }
 
 // failedOver reports whether HA has recovered the guest from a replica in this round.
-func (p *soakPart) failedOver() bool {
+func (p *soakGuestRound) failedOver() bool {
 	if p.replication == "" {
 		return false
 	}
@@ -207,15 +209,15 @@ func (p *soakPart) failedOver() bool {
 	})
 }
 
-func (p *soakPart) instant(span soakSpan) integrity.Expectation {
+func (p *soakGuestRound) expectedContentAt(span soakSpan) integrity.Expectation {
 	return p.writers.Stop().Instant(span.from, cmp.Or(span.to, time.Now()))
 }
 
-func (p *soakPart) checkDisk() {
+func (p *soakGuestRound) checkDisk() {
 	history := p.writers.Stop()
 	allowed := []integrity.Expectation{history.Latest()}
-	if !p.past.from.IsZero() {
-		if allowed = append(allowed, p.instant(p.past)); p.failed == "" {
+	if !p.revertedTo.from.IsZero() {
+		if allowed = append(allowed, p.expectedContentAt(p.revertedTo)); p.failed == "" {
 			allowed = allowed[1:]
 		}
 	}
@@ -225,7 +227,7 @@ func (p *soakPart) checkDisk() {
 	}
 	var report integrity.Report
 	for _, want := range allowed { // the state that Verify keeps does not depend on the expectation
-		(&subject{guest: p.guest}).await(func() (err error) {
+		(&integrityGuest{guest: p.guest}).await(func() (err error) {
 			report, err = p.data.Verify(p.r.ctx(waitTimeout), want)
 			return err
 		})
@@ -244,7 +246,7 @@ func (p *soakPart) checkDisk() {
 }
 
 // removeKeptVolumes deletes the volumes that Sauh keeps for the operator, as the manual describes.
-func (p *soakPart) removeKeptVolumes() {
+func (p *soakGuestRound) removeKeptVolumes() {
 	for key, volume := range testutil.Value(p.round.config(p.id))(p.r.t) {
 		if strings.HasPrefix(key, "unused") && p.failed == "move" {
 			p.round.needsOperator("an interrupted move left an unused disk", volume)
@@ -277,7 +279,7 @@ func (p *soakPart) removeKeptVolumes() {
 }
 
 // removeUnidentifiedVolumes deletes what a restore had created in the instant before its node failed.
-func (p *soakPart) removeUnidentifiedVolumes() {
+func (p *soakGuestRound) removeUnidentifiedVolumes() {
 	kept := regexp.MustCompile(fmt.Sprintf(`keeping volume (\S+-%d-disk-\S+), because the restore ended before`, p.id))
 	for _, n := range p.r.names {
 		p.round.await("the restores on "+n+" are cleaned up", func() error {
@@ -296,7 +298,7 @@ func (p *soakPart) removeUnidentifiedVolumes() {
 	}
 }
 
-func (p *soakPart) removeKeptFiles(node, what, expression string) {
+func (p *soakGuestRound) removeKeptFiles(node, what, expression string) {
 	if files := p.r.Shell(node, "find "+expression+" -print -delete"); files != "" {
 		p.round.needsOperator(what, files)
 	}
@@ -305,7 +307,7 @@ func (p *soakPart) removeKeptFiles(node, what, expression string) {
 // mustHaveNoLeftovers reports each leftover once, and lets the soak continue.
 func (s *soak) mustHaveNoLeftovers() {
 	for _, g := range s.guests {
-		if g.replication == "scheduled" { // in place of the schedule
+		if g.replication == "scheduled" { // the job's schedule is never due during the test
 			s.SyncNow("n1", g.jobID())
 		}
 	}
@@ -325,7 +327,8 @@ func (s *soak) mustHaveNoLeftovers() {
 	}
 }
 
-// soakListing prints "STORAGE NAME" for each volume, snapshot and temporary file. Sauh would hide some.
+// soakListing prints "STORAGE NAME" for each volume, snapshot and temporary file. It reads the storages directly,
+// because Sauh's listings omit some of these.
 const soakListing = `
 files() {
 	[ ! -d $2 ] || find $2 -type f | while read -r f; do
@@ -386,8 +389,8 @@ func volumeKey(node, storage, name string) string {
 	return node + " " + storage + " " + volumeNoise.ReplaceAllString(path.Base(name), "$2")
 }
 
-// wantedVolumes returns the volumes and snapshots of all guests and replicas, the set-aside disks, and what is wrong in
-// the configurations.
+// wantedVolumes returns the volumes and snapshots of all guests and replicas, the diverged disks that failovers have
+// set aside, and the errors in the configurations.
 func (s *soak) wantedVolumes() (wanted map[string]bool, wrong []string, err error) {
 	guests, err := s.API("n1").Guests(s.ctx(attemptTimeout))
 	wanted = map[string]bool{}
@@ -465,7 +468,7 @@ func (r *soakRound) restoreNewBackups() {
 			continue
 		}
 		r.restored[b.ID] = true
-		i := slices.IndexFunc(r.parts, func(p *soakPart) bool {
+		i := slices.IndexFunc(r.parts, func(p *soakGuestRound) bool {
 			return p.id == b.VMID && !p.backups[b.Storage].from.IsZero()
 		})
 		if i < 0 {
@@ -477,9 +480,9 @@ func (r *soakRound) restoreNewBackups() {
 	}
 }
 
-// checkCopy also destroys the copy.
-func (p *soakPart) checkCopy(what string, id model.VMID, taken soakSpan) {
-	if report := p.round.readCopy(p.soakGuest, id, p.instant(taken)); !report.OK() {
+// checkCopy verifies the disk of a clone or restore, and then destroys that guest.
+func (p *soakGuestRound) checkCopy(what string, id model.VMID, taken soakSpan) {
+	if report := p.round.readCopy(p.soakGuest, id, p.expectedContentAt(taken)); !report.OK() {
 		p.r.t.Errorf("the %s of %v: %v", what, p.soakGuest, report)
 	}
 	p.round.counts["copies checked: "+what]++
@@ -487,7 +490,7 @@ func (p *soakPart) checkCopy(what string, id model.VMID, taken soakSpan) {
 }
 
 // removeCloneAndSnapshot checks what the tasks have not deleted, and reports whether there was any.
-func (p *soakPart) removeCloneAndSnapshot() (found bool) {
+func (p *soakGuestRound) removeCloneAndSnapshot() (found bool) {
 	if clone, err := p.r.Guest(p.cloneID()).Find(); !errors.Is(err, model.ErrNotFound) {
 		if found = true; clone.Status == "running" {
 			p.r.Must("n1", p.command("stop %d", p.cloneID()))

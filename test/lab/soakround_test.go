@@ -20,7 +20,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// Two cores carry the tasks and the busy load of soakBusyGuests guests. The others write slowly.
+// soakBusyGuests is how many guests write at the busy rate, which is what two cores can sustain beside the tasks. The
+// others write slowly.
 const soakBusyGuests = 3
 
 var (
@@ -28,27 +29,28 @@ var (
 	soakIdle = integrity.Load{Writers: 1, Rate: 4}
 )
 
-// beforeFailover is safely less than the lease. The writers of a scheduled replica must stop before its failover.
+// beforeFailover is safely shorter than the HA lease. The writers of a guest with a scheduled replica must stop before
+// it fails over.
 const beforeFailover = 5 * time.Second
 
-// soakRound is the plan of one round, and what came of it.
+// soakRound is the plan of one round of the soak test, and its results.
 type soakRound struct {
 	*soak
-	parts    []*soakPart // one for each guest, the busy ones first
+	parts    []*soakGuestRound // one for each guest, the busy ones first
 	faults   []soakFault
-	duration time.Duration // from the last fault until all end
+	duration time.Duration // from the last fault until all faults are undone
 
 	began   time.Time
 	boots   map[string]int // each node's init process at that time
 	faulted atomic.Bool
-	running atomic.Int32 // tasks
+	running atomic.Int32 // the number of running tasks
 }
 
-// soakFault targets the node that is some steps after the node of a busy guest.
+// soakFault is a fault on the node that comes steps positions after the node of a busy guest.
 type soakFault struct {
 	kind  string
 	at    time.Duration
-	part  *soakPart
+	part  *soakGuestRound
 	steps int
 }
 
@@ -62,7 +64,7 @@ func (s *soak) plan(seed uint64, number int) *soakRound {
 	random, r := rand.New(rand.NewPCG(seed, uint64(number))), &soakRound{soak: s}
 	millis := func(limit int) time.Duration { return time.Duration(random.IntN(limit)) * time.Millisecond }
 	for i, index := range random.Perm(len(s.guests)) {
-		p := &soakPart{soakGuest: s.guests[index], round: r, backups: map[string]soakSpan{}}
+		p := &soakGuestRound{soakGuest: s.guests[index], round: r, backups: map[string]soakSpan{}}
 		r.parts = append(r.parts, p)
 		if i >= soakBusyGuests {
 			continue
@@ -164,11 +166,12 @@ func (r *soakRound) inject(f soakFault) {
 	}
 }
 
-// soakSpan is the time in which a copy was taken. It has no end if its command failed, since the task may continue.
+// soakSpan is the period in which a snapshot, clone or backup was taken. It has no end if its command failed, since the
+// task may continue.
 type soakSpan struct{ from, to time.Time }
 
-// soakPart is what one guest does in a round.
-type soakPart struct {
+// soakGuestRound is what one guest does in a round.
+type soakGuestRound struct {
 	*soakGuest
 	round   *soakRound
 	node    string // at the start of the round
@@ -179,14 +182,15 @@ type soakPart struct {
 	via    string // the node that runs the commands
 	choice int    // selects target nodes and storages
 
-	done   int    // tasks
+	done   int    // the number of completed tasks
 	failed string // the task that a fault interrupted
-	// synced is a time that the scheduled replica has reached.
+	// synced is a time up to which the scheduled replica has all writes.
 	synced  time.Time
 	clone   soakSpan
 	backups map[string]soakSpan // by storage
-	// past is the copy to which the guest has returned. If the task failed, it may have.
-	past soakSpan
+	// revertedTo is the snapshot or backup to which the guest was rolled back or restored. If that task failed, the
+	// disk may have either the earlier or the latest content.
+	revertedTo soakSpan
 	// needsStart is set between a task's own commands that stop and start the guest.
 	needsStart bool
 }
@@ -195,13 +199,13 @@ type soakPart struct {
 type soakTask struct {
 	name    string
 	applies bool
-	last    bool // it stops the writers
+	last    bool // it stops the writers, so no task can follow it
 	run     func() error
 }
 
 func (t soakTask) String() string { return t.name }
 
-func (p *soakPart) possibleTasks() []soakTask {
+func (p *soakGuestRound) possibleTasks() []soakTask {
 	return slices.DeleteFunc([]soakTask{
 		{"migrate", true, false, p.migrate},
 		{"migrate", true, false, p.migrate},
@@ -222,7 +226,7 @@ func (p *soakPart) possibleTasks() []soakTask {
 }
 
 // work runs the tasks. It must not end the test, because it has its own goroutine.
-func (p *soakPart) work() {
+func (p *soakGuestRound) work() {
 	r := p.round
 	time.Sleep(p.at)
 	for _, task := range p.tasks {
@@ -246,7 +250,7 @@ func (p *soakPart) work() {
 }
 
 // awaitReady waits until the guest writes and its replica has caught up with the previous task, or for a fault.
-func (p *soakPart) awaitReady() (err error) {
+func (p *soakGuestRound) awaitReady() (err error) {
 	_ = testutil.Poll(4*pollInterval, waitTimeout, func() error {
 		if err = cmp.Or(p.writers.Wait(p.r.ctx(time.Second), 4), p.replicaReady()); p.round.faulted.Load() {
 			return nil
@@ -256,7 +260,7 @@ func (p *soakPart) awaitReady() (err error) {
 	return err
 }
 
-func (p *soakPart) sauh(line string) (string, error) {
+func (p *soakGuestRound) sauh(line string) (string, error) {
 	began := time.Now()
 	out, err := p.r.Exec(p.r.ctx(2*waitTimeout), p.via, "sh", "-c", "exec sauh "+line).CombinedOutput()
 	if err != nil {
@@ -266,13 +270,13 @@ func (p *soakPart) sauh(line string) (string, error) {
 	return string(out), err
 }
 
-func (p *soakPart) do(format string, args ...any) error {
+func (p *soakGuestRound) do(format string, args ...any) error {
 	_, err := p.sauh(p.command(format, args...))
 	return err
 }
 
-// timed runs a command that takes a copy.
-func (p *soakPart) timed(line string) (span soakSpan, out string, err error) {
+// timed runs a command that takes a snapshot, clone or backup, and returns when it ran.
+func (p *soakGuestRound) timed(line string) (span soakSpan, out string, err error) {
 	span.from = time.Now()
 	if out, err = p.sauh(line); err == nil {
 		span.to = time.Now()
@@ -280,14 +284,14 @@ func (p *soakPart) timed(line string) (span soakSpan, out string, err error) {
 	return span, out, err
 }
 
-func (p *soakPart) offlineIfContainer(format string, args ...any) error {
+func (p *soakGuestRound) offlineIfContainer(format string, args ...any) error {
 	if p.kind == model.VM {
 		return p.do(format, args...)
 	}
 	return p.whileOff(func() error { return p.do(format, args...) })
 }
 
-func (p *soakPart) whileOff(action func() error) error {
+func (p *soakGuestRound) whileOff(action func() error) error {
 	p.needsStart = true
 	err := p.do("shutdown %d", p.id)
 	if err == nil {
@@ -300,7 +304,7 @@ func (p *soakPart) whileOff(action func() error) error {
 	return err
 }
 
-func (p *soakPart) migrate() error {
+func (p *soakGuestRound) migrate() error {
 	to, flag := p.round.nodeAfter(p.node, 1+p.choice%2), "--online"
 	if p.replication != "" {
 		job, err := p.r.job(p.jobID())
@@ -315,14 +319,14 @@ func (p *soakPart) migrate() error {
 	return p.do("migrate %d --to %s %s", p.id, to, flag)
 }
 
-func (p *soakPart) moveTargets() []string {
+func (p *soakGuestRound) moveTargets() []string {
 	return slices.DeleteFunc(slices.Clone(p.round.storages), func(name string) bool {
 		return isLocalStorage(name) && name != p.home
 	})
 }
 
 // move leaves the disk on the other storage.
-func (p *soakPart) move() error {
+func (p *soakGuestRound) move() error {
 	conf, err := p.round.config(p.id)
 	if err != nil {
 		return err
@@ -337,7 +341,7 @@ func (p *soakPart) move() error {
 	return p.offlineIfContainer("disk move %d %s --delete --storage %s %s", p.id, p.disk, to, format)
 }
 
-func (p *soakPart) withSnapshot(options string, action func(taken soakSpan) error) error {
+func (p *soakGuestRound) withSnapshot(options string, action func(taken soakSpan) error) error {
 	taken, _, err := p.timed(p.command("snapshot %d soak %s", p.id, options))
 	if err == nil {
 		err = action(taken)
@@ -348,15 +352,15 @@ func (p *soakPart) withSnapshot(options string, action func(taken soakSpan) erro
 	return err
 }
 
-func (p *soakPart) rollBack(taken soakSpan) error {
-	_ = p.writers.Wait(p.r.ctx(time.Second), 20) // something to undo
+func (p *soakGuestRound) rollBack(taken soakSpan) error {
+	_ = p.writers.Wait(p.r.ctx(time.Second), 20) // so that the rollback has writes to undo
 	p.writers.Stop()
-	p.past = taken
+	p.revertedTo = taken
 	return p.do("rollback %d soak --start", p.id)
 }
 
-// cloneAndDestroy leaves every second clone to the check, which reads it.
-func (p *soakPart) cloneAndDestroy() (err error) {
+// cloneAndDestroy clones the guest. It keeps every second clone for the round's final check, which reads it.
+func (p *soakGuestRound) cloneAndDestroy() (err error) {
 	if p.kind == model.VM {
 		p.clone, _, err = p.timed(p.command("clone %d %d", p.id, p.cloneID()))
 	} else {
@@ -371,32 +375,32 @@ func (p *soakPart) cloneAndDestroy() (err error) {
 	return p.do("destroy %d", p.cloneID())
 }
 
-func (p *soakPart) backUp(storage string) error {
+func (p *soakGuestRound) backUp(storage string) error {
 	_, _, err := p.newBackup(storage)
 	return err
 }
 
-func (p *soakPart) newBackup(storage string) (span soakSpan, volume string, err error) {
+func (p *soakGuestRound) newBackup(storage string) (span soakSpan, volume string, err error) {
 	span, out, err := p.timed(fmt.Sprintf("backup create %d --storage %s", p.id, storage))
 	p.backups[storage] = soakSpan{cmp.Or(p.backups[storage].from, span.from), span.to}
 	return span, regexp.MustCompile(storage + `:\S+`).FindString(out), err
 }
 
 // restore replaces the guest with a new backup.
-func (p *soakPart) restore() error {
+func (p *soakGuestRound) restore() error {
 	taken, volume, err := p.newBackup([]string{"files", "repo"}[p.choice%2])
 	if err != nil {
 		return err
 	}
 	p.writers.Stop()
 	return p.whileOff(func() error {
-		p.past = taken
+		p.revertedTo = taken
 		_, err := p.sauh("backup restore --force " + volume)
 		return err
 	})
 }
 
-func (p *soakPart) replicate() error {
+func (p *soakGuestRound) replicate() error {
 	span, _, err := p.timed("replication run " + p.jobID())
 	if err == nil {
 		p.synced = span.from

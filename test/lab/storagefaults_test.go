@@ -60,5 +60,5 @@ func TestAGuestWaitsWhileItsStorageIsFull(t *testing.T) {
 		t.Error("the guest rebooted")
 	}
 	l.MustBeIntact()
-	r.Record("guest stall", stallOf(untouched.MustBeIntact()))
+	r.Record("guest stall", longestStall(untouched.MustBeIntact()))
 }

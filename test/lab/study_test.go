@@ -57,7 +57,7 @@ func labStudy(t *testing.T, out string, flags ...string) (name string, argv []st
 	return name, append([]string{sauh, "study", "run", "--name", name, "--guest-binary", guest, "--out", out}, flags...)
 }
 
-// mustHaveMeasured checks that an experiment is complete, with a positive median of each metric.
+// mustHaveMeasured checks that an experiment of `sauh study` is complete, with a positive median of each metric.
 func mustHaveMeasured(t *testing.T, s *result.Study, name string, metrics ...string) *result.Experiment {
 	t.Helper()
 	e := s.Find(name)
@@ -205,7 +205,7 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	}
 	mustBeClean()
 
-	// The test is the operator.
+	// The test plays the operator, who injects the faults manually.
 	text, code = study(password+"yes\n", func(line string, _ func()) {
 		switch {
 		case strings.Contains(line, "ACTION: unplug all network cables of n2"):

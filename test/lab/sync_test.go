@@ -31,18 +31,18 @@ var (
 	syncCTZFS   = integrityRow{"ct-zfs", "tank", "raw", 256 * units.MiB, "mp0", ",mp=/data,backup=1"}
 )
 
-// newSynchronous replicates a guest from n1 to n2 while it writes.
-func newSynchronous(t *testing.T, row integrityRow) *subject {
-	s := newSubject(open(t), row)
-	s.under(busyLoad, 0, func() {
+// newSynchronous creates a guest on n1, and sets up a synchronous replica on n2 while the guest writes.
+func newSynchronous(t *testing.T, row integrityRow) *integrityGuest {
+	s := newIntegrityGuest(open(t), row)
+	s.underLoad(busyLoad, 0, func() {
 		s.r.Must("n1", "replication add 100 --to n2 --mode sync")
 		s.mustBeInSync()
 	})
 	return s
 }
 
-// awaitReplica waits until the job goes from the guest's node to the other one, and has a status.
-func (s *subject) awaitReplica(status string) (state model.ReplicationState) {
+// awaitReplica waits until the replication job goes from the guest's node to the other one, and has the given status.
+func (s *integrityGuest) awaitReplica(status string) (state model.ReplicationState) {
 	s.r.t.Helper()
 	s.r.Eventually("the replica on "+s.other+" is "+status, waitTimeout, func() error {
 		job, err := s.r.job(syncJob)
@@ -55,64 +55,65 @@ func (s *subject) awaitReplica(status string) (state model.ReplicationState) {
 	return state
 }
 
-// mustBeInSync also compares the copies, and returns the bytes that the last resync has sent.
-func (s *subject) mustBeInSync() (sent int64) {
+// mustBeInSync waits until the replica is in sync, compares it with the guest's disks, and returns the bytes that the
+// last resync sent.
+func (s *integrityGuest) mustBeInSync() (sent int64) {
 	s.r.t.Helper()
 	state := s.awaitReplica(model.SyncInSync)
 	s.r.Must(s.node, "replication verify "+syncJob)
 	return state.Bytes
 }
 
-// comparisons counts the resyncs on the guest's node that had no bitmap.
-func (s *subject) comparisons() int {
+// fullResyncs counts the resyncs on the guest's node that had no dirty bitmap, and so compared all blocks.
+func (s *integrityGuest) fullResyncs() int {
 	log := s.r.Must(s.node, "api get /nodes/"+s.node+"/replication/"+syncJob+"/log limit=500").out
 	return strings.Count(log, "comparing all")
 }
 
-// withoutComparing runs an action after which only the written blocks may need a resync.
-func (s *subject) withoutComparing(action func()) {
+// withoutFullResync runs an action after which only the written blocks may need a resync.
+func (s *integrityGuest) withoutFullResync(action func()) {
 	s.r.t.Helper()
-	before := map[string]int{s.node: s.comparisons()}
+	before := map[string]int{s.node: s.fullResyncs()}
 	action()
 	s.mustBeInSync()
-	if known, ok := before[s.node]; ok && s.comparisons() > known {
+	if known, ok := before[s.node]; ok && s.fullResyncs() > known {
 		s.r.t.Error("the resync compared the whole disk")
 	}
 }
 
-func (s *subject) step(name string, f func()) { s.r.step(name, f) }
+func (s *integrityGuest) step(name string, f func()) { s.r.step(name, f) }
 
 func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
 	overlap(t)
 	for _, row := range []integrityRow{syncQcow2, syncZFS} {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
-			s.step("verify", func() { s.under(busyLoad, 0, func() { s.mustBeInSync() }) })
+			s.step("verify", func() { s.underLoad(busyLoad, 0, func() { s.mustBeInSync() }) })
 			s.step("migrate", func() {
 				s.migrateUnder(busyLoad)
-				if s.mustBeInSync(); s.comparisons() > 0 ||
+				if s.mustBeInSync(); s.fullResyncs() > 0 ||
 					strings.Contains(s.lastTaskLog(s.other, "qmigrate"), "disks copied") {
 					s.r.t.Error("the migration or the resync after it read the whole disks")
 				}
 			})
 			s.step("snapshot", func() {
-				taken := s.live("snapshot 100 one")
+				taken := s.runLive("snapshot 100 one")
 				s.mustBeInSync()
 				s.migrateUnder(busyLoad)
 				s.mustBeInSync()
 				s.must("rollback 100 one --start") // to the snapshot that the replica took
-				s.mustHold(taken.instant, 1)
+				s.mustHaveContent(taken.instant, 1)
 				s.mustBeInSync()
-				s.live("snapshots delete 100 one")
+				s.runLive("snapshots delete 100 one")
 				s.mustBeInSync()
 			})
-			s.step("resize", func() { s.withoutComparing(s.resize) })
+			s.step("resize", func() { s.withoutFullResync(s.resize) })
 			if row == syncQcow2 || allRows() {
 				s.step("restart", func() {
-					s.withoutComparing(func() { s.stopped("set 100 --set description=restarted") })
+					s.withoutFullResync(func() { s.runWhileStopped("set 100 --set description=restarted") })
 				})
 				s.step("offline", func() {
-					s.stopped("migrate 100 --to %s", s.other)
+					s.runWhileStopped("migrate 100 --to %s", s.other)
 					s.node, s.other = s.other, s.node
 					s.mustBeInSync()
 				})
@@ -122,19 +123,19 @@ func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
 				})
 			}
 			if row == syncQcow2 {
-				s.step("hibernate", func() { s.withoutComparing(s.hibernate) })
+				s.step("hibernate", func() { s.withoutFullResync(s.hibernate) })
 				s.step("backup", func() {
 					s.backUp()
 					s.mustBeInSync()
 				})
 				s.step("third node", func() {
-					s.under(busyLoad, 0, func() { s.must("migrate 100 --online --to n3") })
+					s.underLoad(busyLoad, 0, func() { s.must("migrate 100 --online --to n3") })
 					s.node = "n3"
 					s.mustBeInSync()
 				})
 			}
 			s.step("remove", func() {
-				s.under(busyLoad, 0, func() { s.r.Must(s.node, "replication remove "+syncJob) })
+				s.underLoad(busyLoad, 0, func() { s.r.Must(s.node, "replication remove "+syncJob) })
 				if left := s.r.Must(s.other, "storage content "+row.storage).out; strings.Contains(left, "vm-100-") {
 					s.r.t.Errorf("the replicas still exist:\n%s", left)
 				}
@@ -155,7 +156,7 @@ var nodeFaults = []nodeFault{
 		r.Unplug(node)
 		return func() { r.Plug(node) }
 	},
-	func(r *testLab, node string) func() { // its QEMU and its storage daemon keep running
+	func(r *testLab, node string) func() { // the node's QEMU and qemu-storage-daemon keep running
 		r.Signal(node, agentUnit, syscall.SIGSTOP)
 		return func() { r.Signal(node, agentUnit, syscall.SIGCONT) }
 	},
@@ -169,7 +170,7 @@ func TestSynchronousReplicationLosesNoWrite(t *testing.T) {
 	}
 }
 
-func (s *subject) surviveFaults() {
+func (s *integrityGuest) surviveFaults() {
 	if s.row.isVM() {
 		s.WithHA()
 	} else {
@@ -194,7 +195,7 @@ func (s *subject) surviveFaults() {
 				}
 				return nil
 			})
-			s.mustHold(w.Stop().Latest(), 1)
+			s.mustHaveContent(w.Stop().Latest(), 1)
 			undo()
 			if sent := s.mustBeInSync(); sent > s.data.UsedBytes()/2 {
 				s.r.t.Errorf("the old primary got %d of %d bytes", sent, s.data.UsedBytes())
@@ -202,8 +203,8 @@ func (s *subject) surviveFaults() {
 			s.r.AwaitHealthy()
 		})
 		s.step(fmt.Sprintf("replica %d", i), func() {
-			s.withoutComparing(func() {
-				done := s.under(busyLoad, 0, func() {
+			s.withoutFullResync(func() {
+				done := s.underLoad(busyLoad, 0, func() {
 					undo := fault(s.r, s.other)
 					if s.awaitReplica(model.SyncStale).Failures == 0 {
 						s.r.t.Error("the failure was not recorded")
@@ -222,7 +223,7 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 	s := newSynchronous(t, syncRaw)
 	r := s.r
 	s.step("agents and networks", func() {
-		s.under(busyLoad, 0, func() {
+		s.underLoad(busyLoad, 0, func() {
 			for _, node := range []string{"n1", "n2"} {
 				for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
 					since := r.Signal(node, agentUnit, signal)
@@ -250,7 +251,7 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 		s.WithHA()
 		r.Shell("n2", "mount --bind /bin/false $(command -v qemu-storage-daemon)")
 		r.killReplicaServer("n2")
-		s.under(busyLoad, 0, func() { s.awaitReplica(model.SyncStale) })
+		s.underLoad(busyLoad, 0, func() { s.awaitReplica(model.SyncStale) })
 		r.Refused("n1", "vm migrate 100 --online --to n2", "not in sync")
 		r.PowerOff("n1")
 		r.Eventually("HA reports why it does not recover the guest", waitTimeout, func() error {
@@ -283,10 +284,10 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 	})
 }
 
-func (s *subject) pausesWhenStrict() {
+func (s *integrityGuest) pausesWhenStrict() {
 	r := s.r
 	r.Must(s.node, "replication set "+syncJob+" --strict")
-	s.under(integrity.Load{Writers: 2, Rate: 50, NewClusters: 32}, 0, func() {
+	s.underLoad(integrity.Load{Writers: 2, Rate: 50, NewClusters: 32}, 0, func() {
 		r.PowerOff(s.other)
 		r.Eventually("the guest is paused", waitTimeout, func() error {
 			if row, err := s.FindAt(s.node); err != nil || row.QMPStatus != "paused" {

@@ -11,7 +11,7 @@ func TestSynchronousReplicationHowTo(t *testing.T) {
 	const page = "sync-replication.md"
 	r := open(t)
 	r.ownStorage()
-	s := &subject{guest: r.Guest(100), row: syncRaw, node: "n1", other: "n2"}
+	s := &integrityGuest{guest: r.Guest(100), row: syncRaw, node: "n1", other: "n2"}
 	s.storage, s.diskOptions, s.params = "own", "discard=on,", map[string]string{"agent": "1"}
 	l := s.On("n1").StartWriteVerifier()
 

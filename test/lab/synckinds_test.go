@@ -15,26 +15,26 @@ func TestEveryOperationKeepsTheSynchronousReplicaOfAContainer(t *testing.T) {
 	for _, row := range firstRows(1, syncCTQcow2, syncCTZFS) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
-			s.step("verify", func() { s.under(busyLoad, 0, func() { s.mustBeInSync() }) })
+			s.step("verify", func() { s.underLoad(busyLoad, 0, func() { s.mustBeInSync() }) })
 			s.step("restart", func() {
-				s.withoutComparing(func() { s.stopped("set 100 --set description=restarted") })
+				s.withoutFullResync(func() { s.runWhileStopped("set 100 --set description=restarted") })
 			})
 			s.step("migrate", func() {
 				s.migrateUnder(busyLoad)
-				if s.mustBeInSync(); s.comparisons() > 0 ||
+				if s.mustBeInSync(); s.fullResyncs() > 0 ||
 					strings.Contains(s.lastTaskLog(s.other, "vzmigrate"), "copying") {
 					s.r.t.Error("the migration or the resync after it read the whole volumes")
 				}
 			})
 			s.step("snapshot", func() {
-				taken := s.live("snapshot 100 one")
+				taken := s.runLive("snapshot 100 one")
 				s.mustBeInSync()
 				s.migrateUnder(busyLoad)
 				s.mustBeInSync()
 				s.must("rollback 100 one --start") // to the snapshot that the replica took
-				s.mustHold(taken.instant, 1)
+				s.mustHaveContent(taken.instant, 1)
 				s.mustBeInSync()
-				s.live("snapshots delete 100 one")
+				s.runLive("snapshots delete 100 one")
 				s.mustBeInSync()
 			})
 			s.step("resize", func() {
@@ -56,28 +56,28 @@ func TestEveryOperationKeepsTheSynchronousReplicaOfAContainer(t *testing.T) {
 				s.mustBeInSync()
 			})
 			s.step("remove", func() {
-				s.under(busyLoad, 0, func() { s.r.Must(s.node, "replication remove "+syncJob) })
+				s.underLoad(busyLoad, 0, func() { s.r.Must(s.node, "replication remove "+syncJob) })
 			})
 		})
 	}
 }
 
 // ownPath returns the file of one of the guest's disks, which is the same on both nodes.
-func (s *subject) ownPath(key string) string {
+func (s *integrityGuest) ownPath(key string) string {
 	_, volume, _ := strings.Cut(s.must("config 100").out, "\n"+key+": ")
 	volume, _, _ = strings.Cut(volume, ",")
 	return strings.TrimSpace(s.r.Must(s.node, "pvesm path "+volume).out)
 }
 
 // mustFree checks that trim frees most of the 64 MiB that a disk has, on both nodes.
-func (s *subject) mustFree(key string, trim func()) {
+func (s *integrityGuest) mustFree(key string, trim func()) {
 	used := func(node string) (mib int) {
 		_, err := fmt.Sscan(s.r.Shell(node, "du -m "+s.ownPath(key)), &mib)
 		testutil.Must(s.r.t, err)
 		return mib
 	}
 	before := map[string]int{"n1": used("n1"), "n2": used("n2")}
-	s.withoutComparing(trim)
+	s.withoutFullResync(trim)
 	for node, mib := range before {
 		if now := used(node); now > mib-60 {
 			s.r.t.Errorf("the volume on %s went from %d to %d MiB", node, mib, now)
@@ -99,7 +99,7 @@ func TestTrimFreesSpaceOnBothNodes(t *testing.T) {
 		s.mustFree("mp0", func() { inVolume("rm filler; sync -f .; fstrim .") })
 	})
 	t.Run("vm", func(t *testing.T) {
-		s := newSubject(open(t), syncRaw)
+		s := newIntegrityGuest(open(t), syncRaw)
 		s.must("shutdown 100")
 		s.must("set 100 --set agent=1 --set virtio2=own:0.0625,format=raw,discard=on,serial=unused")
 		s.r.Shell("n1", fill+s.ownPath("virtio2"))
@@ -118,7 +118,7 @@ func TestUEFIVariablesAndATPMAreReplicatedSynchronously(t *testing.T) {
 	r.ownStorage()
 	r.Must("n1", "qm create 100 --memory 128 --bios ovmf --efidisk0 own:1 --tpmstate0 own:1,version=v2.0 "+
 		"--sata0 own:0.01 --start 1")
-	s := &subject{guest: r.Guest(100), row: syncRaw, node: "n1", other: "n2"}
+	s := &integrityGuest{guest: r.Guest(100), row: syncRaw, node: "n1", other: "n2"}
 	r.Must("n1", "replication add 100 --to n2 --mode sync")
 	r.Refused("n1", "replication run "+syncJob, "tpmstate0", "stop and start it")
 	s.must("stop 100")

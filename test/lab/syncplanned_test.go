@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// neverStale runs an action during which the record of the job must stay in sync.
-func (s *subject) neverStale(action func()) {
+// neverStale runs an action during which the replica must never be marked stale (possibly lacking acknowledged writes).
+func (s *integrityGuest) neverStale(action func()) {
 	s.r.t.Helper()
 	attempted := testutil.Value(s.r.job(syncJob))(s.r.t).State
 	since := time.Now()
@@ -25,15 +25,16 @@ func (s *subject) neverStale(action func()) {
 	for _, node := range []string{"n1", "n2"} {
 		s.r.NeverLogged(node, agentUnit, since, "cannot stay in sync")
 	}
-	// Each commit of the status stale, and each swap of the roles, sets Try.
+	// Try, the start of the last replication cycle, changes whenever the replica is marked stale or the job is
+	// reversed.
 	if now := testutil.Value(s.r.job(syncJob))(s.r.t).State; now.Source == attempted.Source &&
 		now.Try != attempted.Try {
 		s.r.t.Errorf("the replica was stale at %v", time.Unix(now.Try, 0))
 	}
 }
 
-// protect makes the guest an HA resource.
-func (s *subject) protect() {
+// addToHA makes the guest HA-managed.
+func (s *integrityGuest) addToHA() {
 	if s.row.isVM() {
 		s.WithHA()
 		return
@@ -44,7 +45,7 @@ func (s *subject) protect() {
 
 // mustRecover cuts the power of a node, which is the guest's or about to be, and waits until HA runs it on the other
 // one.
-func (s *subject) mustRecover(lost string) {
+func (s *integrityGuest) mustRecover(lost string) {
 	s.r.t.Helper()
 	s.r.PowerOff(lost)
 	if s.node == lost {
@@ -58,15 +59,15 @@ func (s *subject) mustRecover(lost string) {
 	})
 }
 
-// bringBack follows mustRecover.
-func (s *subject) bringBack() {
+// powerOnFailedNode powers on the node that mustRecover switched off, and waits until its replica is in sync.
+func (s *integrityGuest) powerOnFailedNode() {
 	s.r.PowerOn(s.other)
 	s.mustBeInSync()
 	s.r.AwaitHealthy()
 }
 
-// awaitOwner returns as soon as the store has given the guest to a node.
-func (s *subject) awaitOwner(node string) {
+// awaitOwner returns as soon as the guest has been reassigned to a node.
+func (s *integrityGuest) awaitOwner(node string) {
 	s.r.t.Helper()
 	ctx := s.r.ctx(waitTimeout)
 	for tick := time.Tick(5 * time.Millisecond); ; <-tick {
@@ -82,7 +83,7 @@ func TestPlannedOperationsKeepASynchronousReplicaInSync(t *testing.T) {
 	for _, row := range firstRows(1, syncQcow2, syncCTRaw) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
-			s.step("restart", func() { s.neverStale(func() { s.stopped("set 100 --set description=restarted") }) })
+			s.step("restart", func() { s.neverStale(func() { s.runWhileStopped("set 100 --set description=restarted") }) })
 			s.step("start after a crash", func() {
 				s.neverStale(func() {
 					w := s.start(busyLoad)
@@ -92,13 +93,13 @@ func TestPlannedOperationsKeepASynchronousReplicaInSync(t *testing.T) {
 					s.r.Eventually("the guest starts", waitTimeout, func() error {
 						return s.r.asError(s.node, s.command("start 100"))
 					})
-					s.mustHold(w.Stop().Latest(), 1)
+					s.mustHaveContent(w.Stop().Latest(), 1)
 				})
 			})
-			s.protect()
+			s.addToHA()
 			restart := func(node string, signal syscall.Signal) {
 				s.neverStale(func() {
-					s.under(busyLoad, 0, func() {
+					s.underLoad(busyLoad, 0, func() {
 						s.r.Logged(s.node, agentUnit, s.r.Signal(node, agentUnit, signal), "in sync with node "+s.other)
 						s.r.AwaitAgents(node)
 					})
@@ -123,8 +124,8 @@ func TestAStoppedGuestGetsASynchronousReplica(t *testing.T) {
 	overlap(t)
 	for _, row := range firstRows(1, syncZFS, syncCTQcow2) {
 		t.Run(row.name, func(t *testing.T) {
-			s := newSubject(open(t), row)
-			want := s.under(busyLoad, 0, func() {}).Instant(time.Now(), time.Now())
+			s := newIntegrityGuest(open(t), row)
+			want := s.underLoad(busyLoad, 0, func() {}).Instant(time.Now(), time.Now())
 			s.must("shutdown 100")
 			s.r.Must("n1", "replication add 100 --to n2 --mode sync --rate 1")
 			s.awaitReplica(model.SyncSyncing)
@@ -136,7 +137,7 @@ func TestAStoppedGuestGetsASynchronousReplica(t *testing.T) {
 				return s.r.asError("n3", s.command("failover 100 --to n2 --node-is-off --start"))
 			})
 			s.node, s.other = "n2", "n1"
-			s.mustHold(want, 1)
+			s.mustHaveContent(want, 1)
 		})
 	}
 }
@@ -146,7 +147,7 @@ func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
 	for _, row := range firstRows(1, syncRaw, syncCTRaw) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
-			s.protect()
+			s.addToHA()
 			migrate := func(req api.MigrateRequest) {
 				req.Target, req.Online, req.Restart = s.other, row.isVM(), !row.isVM()
 				if !row.isVM() {
@@ -160,8 +161,8 @@ func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
 					w := s.start(busyLoad)
 					s.mustWrite(w, 200)
 					s.mustRecover(operation())
-					s.mustHoldAfterRestarts(w.Stop().Latest())
-					s.bringBack()
+					s.mustHaveContentAfterRestarts(w.Stop().Latest())
+					s.powerOnFailedNode()
 				})
 			}
 			powerOffDuring("target of a migration", func() string {
@@ -171,7 +172,7 @@ func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
 			})
 			if row.isVM() {
 				powerOffDuring("source of a migration", func() string {
-					migrate(api.MigrateRequest{BandwidthKiB: crawl})
+					migrate(api.MigrateRequest{BandwidthKiB: crawlBandwidth})
 					return s.node
 				})
 				powerOffDuring("agent restart", func() string {
@@ -189,10 +190,10 @@ func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
 	}
 }
 
-// mustHoldAfterRestarts is mustHold for a guest that may have booted more than once.
-func (s *subject) mustHoldAfterRestarts(want integrity.Expectation) {
+// mustHaveContentAfterRestarts is mustHaveContent for a guest that may have booted more than once.
+func (s *integrityGuest) mustHaveContentAfterRestarts(want integrity.Expectation) {
 	s.r.t.Helper()
-	s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(s.r.ctx(waitTimeout), want) })
+	s.mustVerify("disk", func() (integrity.Report, error) { return s.data.Verify(s.r.ctx(waitTimeout), want) })
 }
 
 func TestAFailoverDuringAResyncReturnsToTheLastConsistentState(t *testing.T) {
@@ -207,19 +208,19 @@ func TestAFailoverDuringAResyncReturnsToTheLastConsistentState(t *testing.T) {
 				}
 				return r.Shell("n2", "qemu-img snapshot -l -U "+s.ownPath(row.disk))
 			}
-			// fallBehind leaves the replica in a long resync, and returns what it had before.
+			// fallBehind leaves the replica in a long resync, and returns its expected content from before that.
 			fallBehind := func() integrity.Expectation {
 				const filled = "own:100/vm-100-disk-9.raw"
-				before := s.under(busyLoad, 0, func() {}).Instant(time.Now(), time.Now())
+				before := s.underLoad(busyLoad, 0, func() {}).Instant(time.Now(), time.Now())
 				r.Must("n1", "replication set "+syncJob+" --rate 1")
 				r.Must("n1", "pvesm alloc own 100 vm-100-disk-9.raw 512M --format raw")
 				r.Shell("n1", "yes | head -c 512M >"+strings.TrimSpace(r.Must("n1", "pvesm path "+filled).out))
 				s.must("set 100 --set virtio2=%s", filled)
 				s.awaitReplica(model.SyncSyncing)
-				s.under(busyLoad, 0, func() {}) // these reach the replica
+				s.underLoad(busyLoad, 0, func() {}) // these reach the replica
 				return before
 			}
-			s.live("snapshot 100 own")
+			s.runLive("snapshot 100 own")
 			s.mustBeInSync()
 			r.Eventually("the replica has only the guest's snapshot", waitTimeout, func() error {
 				if all := snapshots(); strings.Contains(all, "resync_") || !strings.Contains(all, "own") {
@@ -237,7 +238,7 @@ func TestAFailoverDuringAResyncReturnsToTheLastConsistentState(t *testing.T) {
 				return r.asError("n3", "vm failover 100 --to n2 --node-is-off --accept-loss --start")
 			})
 			s.node, s.other = "n2", "n1"
-			s.mustHoldAfterRestarts(before)
+			s.mustHaveContentAfterRestarts(before)
 			if all := snapshots(); strings.Contains(all, "resync_") || !strings.Contains(all, "own") {
 				t.Errorf("the guest's disk has the snapshots\n%s", all)
 			}

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// killReplicaServer kills the storage daemons that a node's agent has started.
+// killReplicaServer kills the qemu-storage-daemon processes that write the synchronous replicas on a node.
 func (r *testLab) killReplicaServer(node string) {
 	for _, pid := range testutil.Value(r.unitPIDs(node, agentUnit))(r.t) {
 		if name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); strings.HasPrefix(string(name), "qemu-storage") {
@@ -23,6 +23,8 @@ func (r *testLab) killReplicaServer(node string) {
 	}
 }
 
+// A witness is a node that votes in etcd but runs no guests. The guest must end up registered with the guard (the
+// node's self-fencing daemon).
 func TestAnHAGuestMovesToSynchronousReplicasOnTwoNodesWithAWitness(t *testing.T) {
 	r := fresh(t, "witness", 3)
 	r.names = r.names[:2]
@@ -32,12 +34,12 @@ func TestAnHAGuestMovesToSynchronousReplicasOnTwoNodesWithAWitness(t *testing.T)
 	steps.Run("n3", "KEY", steps.Run("n1"))
 	r.AwaitHealthy()
 	r.ownStorage()
-	s := &subject{guest: r.Guest(100).On("n1").WithHA(), row: syncRaw, node: "n1", other: "n2"}
+	s := &integrityGuest{guest: r.Guest(100).On("n1").WithHA(), row: syncRaw, node: "n1", other: "n2"}
 	l := s.StartWriteVerifier()
 	r.Must("n3", "replication add 100 --to n2 --move-to own")
 	s.mustBeInSync()
 	r.Eventually("the guard covers the guest", waitTimeout, func() error {
-		if st, err := s.HA(); err != nil || st.Status != "started" || !s.guarded("n1") {
+		if st, err := s.HA(); err != nil || st.Status != "started" || !s.registeredWithGuard("n1") {
 			return fmt.Errorf("it is %+v (%w)", st, err)
 		}
 		return nil
@@ -62,7 +64,7 @@ func TestAJobChangesItsModeAndReusesItsReplicas(t *testing.T) {
 	overlap(t)
 	for _, row := range firstRows(1, syncQcow2, syncZFS) {
 		t.Run(row.name, func(t *testing.T) {
-			s := newSubject(open(t), row)
+			s := newIntegrityGuest(open(t), row)
 			mustReuse := func(sent int64) {
 				t.Helper()
 				if sent > s.data.UsedBytes()/2 {
@@ -73,13 +75,13 @@ func TestAJobChangesItsModeAndReusesItsReplicas(t *testing.T) {
 			s.r.SyncNow("n1", syncJob)
 			s.r.Must("n3", "replication set "+syncJob+" --mode sync")
 			mustReuse(s.mustBeInSync())
-			s.live("snapshot 100 one")
+			s.runLive("snapshot 100 one")
 			s.mustBeInSync()
 			s.migrateUnder(busyLoad)
 			s.mustBeInSync()
 
-			s.live("snapshots delete 100 one")
-			s.r.Must("n3", "replication set "+syncJob+" --mode scheduled --schedule "+notSoon())
+			s.runLive("snapshots delete 100 one")
+			s.r.Must("n3", "replication set "+syncJob+" --mode scheduled --schedule "+distantSchedule())
 			if first := s.r.SyncedAfter(syncJob, 0); row != syncZFS { // the two pools have no snapshot in common
 				mustReuse(first.Bytes)
 			}
@@ -91,11 +93,11 @@ func TestAJobChangesItsModeAndReusesItsReplicas(t *testing.T) {
 func TestGuestSurvivesAFullOrLostSynchronousReplica(t *testing.T) {
 	r := open(t)
 	r.Shell("n2", "mkdir -p /var/lib/sauh/own && mount -t tmpfs -o size=400m small /var/lib/sauh/own")
-	s := newSubject(r, syncRaw)
+	s := newIntegrityGuest(r, syncRaw)
 	r.Must("n1", "replication add 100 --to n2 --mode sync")
 	s.mustBeInSync()
 	s.step("full", func() {
-		s.under(busyLoad, 0, func() {
+		s.underLoad(busyLoad, 0, func() {
 			r.Shell("n2", "cat /dev/zero >/var/lib/sauh/own/filler || true")
 			if reason := s.awaitReplica(model.SyncStale).Error; !strings.Contains(reason, "no space") {
 				r.t.Errorf("the job reports %q", reason)
@@ -108,8 +110,8 @@ func TestGuestSurvivesAFullOrLostSynchronousReplica(t *testing.T) {
 		s.mustBeInSync()
 	})
 	s.step("during a migration", func() {
-		s.under(busyLoad, 0, func() {
-			m := s.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: crawl})
+		s.underLoad(busyLoad, 0, func() {
+			m := s.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: crawlBandwidth})
 			m.awaitData("precopy")
 			r.killReplicaServer("n2")
 			s.MustOnlyBeOn("n1")

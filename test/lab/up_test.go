@@ -39,12 +39,12 @@ type upLab struct {
 	port     int
 	summary  string // of the last quickstart
 	password string
-	// hangGuard bounds one command.
-	hangGuard time.Duration
+	// timeout bounds one command.
+	timeout time.Duration
 }
 
-// upHangGuard bounds one command or one wait.
-const upHangGuard = 6 * time.Minute
+// upTimeout bounds one command or one wait.
+const upTimeout = 6 * time.Minute
 
 // upPorts counts the ports that were given to labs, which may not listen on them yet.
 var upPorts atomic.Int32
@@ -57,7 +57,7 @@ func newUpLab(t *testing.T, kind string) *upLab {
 	if err != nil {
 		t.Fatal(err)
 	}
-	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-%s", labPrefix, os.Getpid(), kind), hangGuard: upHangGuard}
+	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-%s", labPrefix, os.Getpid(), kind), timeout: upTimeout}
 	for {
 		// below the ports that the cluster and the kernel assign
 		u.port = 10000 + os.Getpid()%10000 + int(upPorts.Add(5))
@@ -88,7 +88,7 @@ func (u *upLab) path(file string) string { return filepath.Join(lab.StateRoot, u
 // shell runs a command line, which must succeed.
 func (u *upLab) shell(line string) string {
 	u.t.Helper()
-	ctx, cancel := context.WithTimeout(u.t.Context(), u.hangGuard)
+	ctx, cancel := context.WithTimeout(u.t.Context(), u.timeout)
 	defer cancel()
 	began := time.Now()
 	cmd := exec.CommandContext(ctx, "sh", "-c", line)
@@ -153,7 +153,7 @@ func (u *upLab) api(ctx context.Context, node string, f func(*client.Client) err
 
 func (u *upLab) await(what, node string, check func(context.Context, *client.Client) error) {
 	u.t.Helper()
-	ctx, cancel := context.WithTimeout(u.t.Context(), upHangGuard/2)
+	ctx, cancel := context.WithTimeout(u.t.Context(), upTimeout/2)
 	defer cancel()
 	began := time.Now()
 	for reason := error(nil); ; time.Sleep(500 * time.Millisecond) {
@@ -182,7 +182,7 @@ func (u *upLab) awaitGuest(id model.VMID, nodes ...string) {
 	})
 }
 
-// rebootHost leaves what a reboot of the host leaves: the lab's directory.
+// rebootHost simulates a reboot of the host, after which only the lab's directory remains.
 func (u *upLab) rebootHost() {
 	u.t.Helper()
 	root, err := sys.Cgroup2Root()

@@ -120,7 +120,7 @@ func TestAnUpdateRebootsEveryNodeAndRestartsNoVM(t *testing.T) {
 	address := r.useAddress()
 	homes := map[*guest]string{r.Guest(101).On("n1").WithHA(): "n1", r.Guest(102).On("n2"): "n2"}
 	r.Must("n1", "vm disk move 102 virtio0 --delete --storage own --format raw")
-	r.Must("n1", "replication add 102 --to n3 --schedule "+notSoon())
+	r.Must("n1", "replication add 102 --to n3 --schedule "+distantSchedule())
 	r.SyncNow("n2", "102-0")
 	moving := r.ProbeContainer(103, "n3", nil)
 	staying := r.ProbeContainer(104, "n2", map[string]string{"mp0": "/tmp,mp=/mnt"})

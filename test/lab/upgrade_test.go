@@ -117,18 +117,20 @@ func (r *testLab) mustShowVersions(node, command string, want map[string]string)
 	})
 }
 
-func (g *guest) mustBeGuarded() {
+// mustBeRegisteredWithGuard checks that the guard (the node's self-fencing daemon) would freeze the guest if its node's
+// HA lease expired.
+func (g *guest) mustBeRegisteredWithGuard() {
 	g.r.t.Helper()
 	g.r.Eventually(fmt.Sprintf("guest %d is HA-managed", g.id), waitTimeout, func() error {
 		st, err := g.HA()
-		if err == nil && (st.Status != "started" || !g.guarded(st.Node)) {
-			err = fmt.Errorf("%+v, under the guard: %v", st, g.guarded(st.Node))
+		if err == nil && (st.Status != "started" || !g.registeredWithGuard(st.Node)) {
+			err = fmt.Errorf("%+v, under the guard: %v", st, g.registeredWithGuard(st.Node))
 		}
 		return err
 	})
 }
 
-// All agents are replaced, and then all guards.
+// Upgrades the agent (the per-node daemon) on all nodes, and then the guard (the self-fencing daemon).
 func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
 	r := openPrevious(t, previous)
@@ -146,7 +148,7 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 		t.Helper()
 		r.AwaitHealthy()
 		for _, g := range guests {
-			g.mustBeGuarded()
+			g.mustBeRegisteredWithGuard()
 			ledgers[g.id].MustProgress(waitTimeout)
 			if g.MustRespond(waitTimeout).BootID != boots[g.id] {
 				t.Fatalf("guest %s was restarted", g.id)

@@ -14,11 +14,12 @@ import (
 
 // This test covers what the stored fixtures of cmd/sauh cannot hold. The previous release creates VM 100 on ZFS,
 // replicated from n1 to n2; VM 102 on Ceph; container 103 with a mount point that is replicated from n2 to n1; and
-// backups of the running guests 100 and 103, on which the backups after the upgrade build. They are restored as 101.
+// backups of the running guests 100 and 103, on which the backups after the upgrade build. The backups are restored as
+// guest 101.
 func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
 	r := openPrevious(t, previous)
-	vm := newSubject(r, integrityRow{"zfs", "tank", "raw", 256 * units.MiB, "virtio1", ""})
+	vm := newIntegrityGuest(r, integrityRow{"zfs", "tank", "raw", 256 * units.MiB, "virtio1", ""})
 	r.Must("n1", "storage set tank --content images,rootdir")
 	ct := r.ProbeContainer(103, "n2", map[string]string{"mp0": "tank:0.0625,mp=/data,backup=1"})
 	files := &dataContainer{r: r, id: ct.id}
@@ -31,7 +32,7 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 	}
 	load := integrity.Load{Writers: 2, Rate: 24, NewClusters: 32}
 	backUp := func() (b backup) {
-		b.disk = vm.under(load, 0, func() { b.ofVM = r.newBackup("n1", "100 --storage repo") }).instant
+		b.disk = vm.underLoad(load, 0, func() { b.ofVM = r.newBackup("n1", "100 --storage repo") }).instant
 		files.write("file", 1<<20)
 		b.ofCT, b.sums = r.newBackup("n2", "103 --storage repo"), files.sums
 		return b
@@ -52,8 +53,8 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 			}
 		}
 	}
-	r.Must("n1", "replication add 100 --to n2 --schedule "+notSoon())
-	r.Must("n2", "replication add 103 --to n1 --schedule "+notSoon())
+	r.Must("n1", "replication add 100 --to n2 --schedule "+distantSchedule())
+	r.Must("n2", "replication add 103 --to n1 --schedule "+distantSchedule())
 	mustSync(true)
 
 	r.setUpOwnCeph("fast", "")
@@ -63,7 +64,7 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 	undisturbed := func() {
 		t.Helper()
 		r.AwaitHealthy()
-		onCeph.mustBeGuarded()
+		onCeph.mustBeRegisteredWithGuard()
 		cephWrites.MustProgress(waitTimeout)
 		ctWrites.MustProgress(waitTimeout)
 		files.mustHaveData("n2")
@@ -79,7 +80,7 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 	}
 
 	for _, n := range r.names {
-		vm.under(load, 0, func() { r.upgradeAgent(n, previous, current) })
+		vm.underLoad(load, 0, func() { r.upgradeAgent(n, previous, current) })
 		undisturbed()
 		mustSync(false)
 		if n == "n1" { // the Ceph guest migrates between the releases, in both directions
@@ -87,7 +88,7 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 			migrate("n1", "n3")
 		}
 	}
-	backups = append(backups, backUp()) // of the adopted processes
+	backups = append(backups, backUp()) // of the processes that the upgraded agent has adopted
 	migrate("n3", "n1")
 
 	ctWrites.MustBeIntact() // stops the client, which must not reach a restored copy
@@ -99,7 +100,7 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 		r.Must("n3", "ct stop 101")
 		r.Must("n3", "ct destroy 101")
 		r.Must("n1", "backup restore "+b.ofVM+" 101 --storage nas")
-		vm.copyMustHold(b.disk)
+		vm.copyMustHaveContent(b.disk)
 	}
 	ct.Power("start")
 	files.mustHaveData("n2")

@@ -11,7 +11,7 @@ import (
 )
 
 // Under the previous release, VM 100 gets its disk below a share that n1 has not mounted, and container 200 uses an
-// address that is not its lease. The current release allows neither, but must not disturb these guests.
+// address other than its DHCP lease. The current release allows neither, but must not disturb these guests.
 func TestAnUpgradeDisturbsNoGuestThatTheNewDefaultsWouldRefuse(t *testing.T) {
 	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
 	r := openPrevious(t, previous)

@@ -12,6 +12,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
+// `sauh ha check` predicts for each guest whether HA would recover it, and calls such a guest "protected". The test
+// compares that verdict with a real node failure.
 func TestTheGuestsThatHACheckPromisesAreRecovered(t *testing.T) {
 	r := open(t)
 	r.Shell("n3", "mkdir -p /srv/loc/template/iso /srv/nas/template/iso; ip link add only3 type bridge; "+

@@ -7,6 +7,7 @@ import (
 	"testing"
 )
 
+// A witness is a node that votes in etcd but runs no guests.
 func TestTwoNodesAndAWitnessRecoverAGuest(t *testing.T) {
 	r := fresh(t, "witness", 3)
 	r.names = r.names[:2]

@@ -72,7 +72,7 @@ func (m *machine) awaitSerial(text string) (output string) {
 	m.t.Helper()
 	until(m.t, fmt.Sprintf("%q on the serial console of %s", text, m.name), func() error {
 		output = read(m.t, m.site.log(m.name+"-console"))
-		return is(strings.Contains(output, text), "it ends with %q", output[max(len(output)-200, 0):])
+		return errorUnless(strings.Contains(output, text), "it ends with %q", output[max(len(output)-200, 0):])
 	})
 	return output
 }

@@ -21,7 +21,7 @@ func containerIsLimitedAndConfined(t *testing.T) {
 	if _, err := m.try("ip link show lxcbr0"); err == nil {
 		t.Error("the package has added LXC's bridge")
 	}
-	m.run("sauh storage upload local " + s.shared(template) + " --name probe.tar.gz")
+	m.run("sauh storage upload local " + s.copyToShare(template) + " --name probe.tar.gz")
 	create := func(id int, options string) container {
 		m.run(fmt.Sprintf("sauh pct create %d local:vztmpl/probe.tar.gz --rootfs local:1 --memory 128 --swap 0 "+
 			"--cores 1 --net0 name=eth0,bridge=vmbr0,ip=%s%[1]d/24 %[3]s --start 1", id, mgmtNetwork, options))

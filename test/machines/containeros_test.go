@@ -17,12 +17,12 @@ func debianContainerRunsOnLVM(s *site) {
 	const leased = mgmtNetwork + "202"
 	c := container{s.nodes[0], 202}
 	template := filepath.Join(s.dir, "debian.tar.zst")
-	online(s.t, repository+"/bin/sauh", "image", "build", "debian", "--container", "--out", template)
+	hostWithNetwork(s.t, repository+"/bin/sauh", "image", "build", "debian", "--container", "--out", template)
 	s.serveDHCP(leased)
 	c.run(aptInstall + "lvm2 thin-provisioning-tools lxcfs")
 	c.run("systemctl start sauh-agent") // as after an installation together with Sauh, this starts lxcfs
 	c.run("sauh disk lvm create thick /dev/vdb --add-storage; sauh disk lvmthin create thin /dev/vdc --add-storage")
-	c.run("sauh storage upload local " + s.shared(template) + " --content vztmpl")
+	c.run("sauh storage upload local " + s.copyToShare(template) + " --content vztmpl")
 	c.run("sauh ct create 202 local:vztmpl/debian.tar.zst --storage thin --disk 1 --memory 256 --ip dhcp --start")
 	c.awaitSystemd()
 	s.ping(mgmtBridge, leased)

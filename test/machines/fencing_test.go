@@ -19,7 +19,8 @@ func (s *site) isolateNodes(state string) {
 	}
 }
 
-// Without a quorum anywhere, no node can take the guest over.
+// Without a quorum anywhere, no node can take the guest over. The guard (the node's self-fencing daemon) freezes it
+// when the node's lease expires, and thaws it when the lease is renewed.
 func isolatedNodeFreezesAndResumesItsGuest(t *testing.T) {
 	s := startCluster(t)
 	n1 := s.nodes[0]
@@ -29,7 +30,7 @@ func isolatedNodeFreezesAndResumesItsGuest(t *testing.T) {
 	g.awaitWrites()
 	g.wantKVM(n1)
 	g.addToHA(n1)
-	check := s.undisturbed()
+	check := s.expectNoFencing()
 
 	s.isolateNodes("on")
 	until(t, "the guard to freeze the guest", func() error {
@@ -83,9 +84,9 @@ func powerLossLosesNothingAcknowledged(t *testing.T) {
 	target.run("sauh vm config 100 | grep before-one-node-fails")
 
 	target.run("sauh vm set 100 --description before-all-nodes-fail")
-	each(s.nodes, (*machine).kill)
+	forEach(s.nodes, (*machine).kill)
 	s.start()
-	each(s.nodes, func(m *machine) { m.run("sauh vm config 100 | grep before-all-nodes-fail") })
+	forEach(s.nodes, func(m *machine) { m.run("sauh vm config 100 | grep before-all-nodes-fail") })
 	shared.verify(3)
 	local.verify(2)
 }

@@ -18,7 +18,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// probeGuest is a guest with a ledger, to which a client on the host appends from its boot until verify.
+// probeGuest is a test guest with a ledger: numbered records on its disk, by which verify detects lost writes. A client
+// on the host appends to it from the guest's boot until verify.
 type probeGuest struct {
 	t       *testing.T
 	id      int
@@ -37,7 +38,7 @@ func (m *machine) createGuestAt(address string, id int, storage, options string)
 	m.t.Helper()
 	name := fmt.Sprintf("guest%d", id)
 	disk := filepath.Join(m.site.share(), name+".raw")
-	online(m.t, repository+"/bin/sauh", "lab", "image", "build", "--out", disk, "--ip", address+"/24",
+	hostWithNetwork(m.t, repository+"/bin/sauh", "lab", "image", "build", "--out", disk, "--ip", address+"/24",
 		"--hostname", name)
 	// Unlike the raw file, a qcow2 image lets the node skip the empty part.
 	host(m.t, "qemu-img", "convert", "-O", "qcow2", disk, disk+".qcow2")
@@ -81,7 +82,7 @@ func (g *probeGuest) awaitWrites() {
 	want := len(g.acknowledged().Acks) + 10
 	until(g.t, fmt.Sprintf("guest %d to write", g.id), func() error {
 		got := len(g.acknowledged().Acks)
-		return is(got >= want, "%d of %d records", got, want)
+		return errorUnless(got >= want, "%d of %d records", got, want)
 	})
 }
 
@@ -145,7 +146,7 @@ func (g *probeGuest) wantKVM(m *machine) {
 	}
 }
 
-// addToHA adds the guest to HA and waits until the guard of m covers it.
+// addToHA adds the guest to HA and waits until it is registered with the guard (the self-fencing daemon) of m.
 func (g *probeGuest) addToHA(m *machine) {
 	g.t.Helper()
 	m.run(fmt.Sprintf("sauh ha add vm:%d", g.id))

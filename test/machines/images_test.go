@@ -65,7 +65,7 @@ func stockImage(t *testing.T) string {
 	dependencies := host(t, "dpkg-deb", "--field", deb, "Pre-Depends", "Depends")
 	script := testutil.Value(filepath.Abs("image.sh"))(t)
 	return cached(t, "stock", []string{read(t, script), dependencies}, func(dir string) {
-		online(t, "sh", script, deb, dir)
+		hostWithNetwork(t, "sh", script, deb, dir)
 	})
 }
 
@@ -75,12 +75,12 @@ func preparedDisk(t *testing.T) string {
 	t.Helper()
 	stock := stockImage(t)
 	dir := cached(t, "prepared", []string{stock}, func(dir string) {
-		part(t, "prepare", func(t *testing.T) {
+		mustRunSubtest(t, "prepare", func(t *testing.T) {
 			s := newSite(t)
 			m := s.addNode(1, stock+"/disk.raw", dir)
 			m.boot()
 			m.setIdentity()
-			m.run(aptInstall + s.shared(debianPackage(t)))
+			m.run(aptInstall + s.copyToShare(debianPackage(t)))
 			// The package replaces ifupdown, which must not cut off an administrator who installs it over SSH.
 			s.ping(mgmtBridge, m.mgmt())
 			m.reboot()
@@ -99,19 +99,19 @@ func clusterDisks(t *testing.T) string {
 	t.Helper()
 	prepared, deb := preparedDisk(t), debianPackage(t)
 	return cached(t, "cluster", []string{prepared, read(t, deb)}, func(dir string) {
-		part(t, "install", func(t *testing.T) {
+		mustRunSubtest(t, "install", func(t *testing.T) {
 			s := newSite(t)
 			for i := 1; i <= nodeCount; i++ {
 				s.addNode(i, prepared, dir).boot()
 			}
-			install(s, s.shared(deb))
-			each(s.nodes, (*machine).powerOff)
+			install(s, s.copyToShare(deb))
+			forEach(s.nodes, (*machine).powerOff)
 		})
 	})
 }
 
 func install(s *site, deb string) {
-	each(s.nodes, func(m *machine) {
+	forEach(s.nodes, func(m *machine) {
 		m.setIdentity()
 		m.run(aptInstall + deb)
 		init := fmt.Sprintf("sauh init --yes --node %s --mgmt %s --cluster %s/24 --cluster-nic %s",
@@ -132,8 +132,8 @@ func install(s *site, deb string) {
 	s.awaitCluster()
 }
 
-// part runs f as a subtest, so that its machines are gone afterwards, and stops t if it fails.
-func part(t *testing.T, name string, f func(t *testing.T)) {
+// mustRunSubtest runs f as a subtest, so that its machines are gone afterwards, and stops t if it fails.
+func mustRunSubtest(t *testing.T, name string, f func(t *testing.T)) {
 	t.Helper()
 	if !t.Run(name, f) {
 		t.FailNow()

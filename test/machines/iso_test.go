@@ -20,7 +20,7 @@ const rootPassword = "correct-horse"
 // Each machine keeps the ISO as its first boot device, and its answer file, to the end.
 func blankMachinesBecomeAClusterFromTheISO(t *testing.T) {
 	step(t, "building the ISO")
-	online(t, "make", "-C", repository, "iso")
+	hostWithNetwork(t, "make", "-C", repository, "iso")
 	iso := strings.TrimSuffix(debianPackage(t), ".deb") + ".iso"
 	host(t, "env", "--chdir", filepath.Dir(iso), "sha256sum", "--check", iso+".sha256")
 
@@ -174,7 +174,7 @@ func (m *machine) awaitUnattended() {
 			m.t.Fatalf("%s:\n%s", m.name, output)
 		}
 		_, after, _ := strings.Cut(output, "Finishing")
-		return is(strings.Contains(after, "Start the installed system"), "it ends with %q",
+		return errorUnless(strings.Contains(after, "Start the installed system"), "it ends with %q",
 			output[max(len(output)-200, 0):])
 	})
 }
@@ -187,7 +187,7 @@ func (m *machine) awaitBanner() string {
 	m.run("sauh cluster status")
 	until(m.t, "the login prompt of "+m.name+" to name the cluster", func() error {
 		screen, err := m.screen()
-		return is(err == nil && strings.Contains(screen, " test") && !strings.Contains(screen, "setting up"), "%v: %s",
+		return errorUnless(err == nil && strings.Contains(screen, " test") && !strings.Contains(screen, "setting up"), "%v: %s",
 			err, screen)
 	})
 	return m.awaitScreen("login", "login:")

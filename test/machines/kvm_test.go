@@ -13,7 +13,7 @@ func guestRunsAndMigratesUnderKVM(t *testing.T) {
 	s := startCluster(t)
 	n1, n2 := s.nodes[0], s.nodes[1]
 	s.addNFS()
-	check := s.undisturbed()
+	check := s.expectNoFencing()
 	g := n1.createGuest(100, "nas", "--set cpulimit=0.8 --set cpuunits=200")
 	wantLimits := func(m *machine) {
 		t.Helper()

@@ -111,7 +111,7 @@ func (m *machine) kill() {
 func (m *machine) powerOff() {
 	m.t.Helper()
 	m.run("systemd-run --on-active=1 --timer-property=AccuracySec=1s systemctl poweroff")
-	until(m.t, m.name+" to power off", func() error { return is(m.off(), "it is running") })
+	until(m.t, m.name+" to power off", func() error { return errorUnless(m.off(), "it is running") })
 	m.kill()
 }
 
@@ -119,7 +119,7 @@ func (m *machine) reboot() {
 	m.t.Helper()
 	before := len(m.eventTimes("RESET"))
 	m.run("systemd-run --on-active=1 --timer-property=AccuracySec=1s systemctl reboot")
-	until(m.t, m.name+" to reboot", func() error { return is(len(m.eventTimes("RESET")) > before, "it has not reset") })
+	until(m.t, m.name+" to reboot", func() error { return errorUnless(len(m.eventTimes("RESET")) > before, "it has not reset") })
 }
 
 // eventTimes returns when QEMU reported this event.
@@ -157,7 +157,7 @@ func (m *machine) try(script string) (string, error) {
 		var st qga.ExecStatus
 		if st, err = m.agent.ExecStatus(ctx, pid); err == nil && st.Exited {
 			out := strings.TrimSpace(string(st.Out))
-			return out, is(st.ExitCode == 0 && st.Signal == 0, "exit status %d\n%s\n%s", st.ExitCode, out, st.Err)
+			return out, errorUnless(st.ExitCode == 0 && st.Signal == 0, "exit status %d\n%s\n%s", st.ExitCode, out, st.Err)
 		}
 	}
 	return "", err
@@ -166,7 +166,7 @@ func (m *machine) try(script string) (string, error) {
 func (m *machine) awaitAgent() error {
 	var off error
 	err := testutil.Poll(time.Second, hangTimeout, func() error {
-		if off = is(!m.off(), "%s is off", m.name); off != nil {
+		if off = errorUnless(!m.off(), "%s is off", m.name); off != nil {
 			return nil
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
@@ -219,8 +219,8 @@ func (m *machine) decode(script string, v any) error {
 	return json.Unmarshal([]byte(out), v)
 }
 
-// each runs f for all machines at once.
-func each(machines []*machine, f func(*machine)) {
+// forEach runs f for all machines at once.
+func forEach(machines []*machine, f func(*machine)) {
 	var wg sync.WaitGroup
 	for _, m := range machines {
 		wg.Go(func() { f(m) })
@@ -249,8 +249,8 @@ func until(t *testing.T, what string, check func() error) {
 	}
 }
 
-// is returns an error with this message unless ok.
-func is(ok bool, format string, args ...any) error {
+// errorUnless returns an error with this message unless ok.
+func errorUnless(ok bool, format string, args ...any) error {
 	if ok {
 		return nil
 	}

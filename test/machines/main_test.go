@@ -111,8 +111,8 @@ func host(t *testing.T, argv ...string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// online is host for a program that downloads packages.
-func online(t *testing.T, argv ...string) string {
+// hostWithNetwork is like host, for a program that downloads packages.
+func hostWithNetwork(t *testing.T, argv ...string) string {
 	t.Helper()
 	return host(t, append([]string{"nsenter", "--net=" + os.Getenv(hostNetworkEnv)}, argv...)...)
 }

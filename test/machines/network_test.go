@@ -61,7 +61,7 @@ func bondSurvivesALinkLossAndVLANsStaySeparate(t *testing.T) {
 	configure()
 	n1, n2 := s.nodes[0], s.nodes[1]
 	s.addNFS()
-	check := s.undisturbed()
+	check := s.expectNoFencing()
 
 	// The cluster network moves to the bond while the cluster runs. Only n1's bridge is VLAN-aware.
 	for _, m := range s.nodes {
@@ -102,15 +102,15 @@ sauh network apply`, clusterNIC, m.cluster(), vlanFlag)))
 	n1.run("sauh vm migrate 120 --to n2 --online")
 	wantSeparation()
 	// A reload must leave running guests in their VLANs, on both kinds of bridge.
-	each([]*machine{n1, n2}, func(m *machine) { m.run("sauh network set vmbr1 --comment guests; sauh network apply") })
+	forEach([]*machine{n1, n2}, func(m *machine) { m.run("sauh network set vmbr1 --comment guests; sauh network apply") })
 	wantSeparation()
 
-	// Without the management network, the store depends on the bonds alone.
-	each(s.nodes, func(m *machine) {
+	// Without the management network, etcd depends only on the bonds.
+	forEach(s.nodes, func(m *machine) {
 		m.until("the store's four streams to use the bond",
 			"test $(ss -Htn state established dst "+clusterNetwork+"0/24 dport = :2380 | wc -l) -ge 4")
 	})
-	before := s.leaders()
+	before := s.electionLog()
 	for _, m := range s.nodes {
 		m.control("set_link", map[string]any{"name": mgmtNIC, "up": false})
 	}
@@ -131,7 +131,7 @@ sauh network apply`, clusterNIC, m.cluster(), vlanFlag)))
 			}
 		}
 	}
-	if after := s.leaders(); after != before {
+	if after := s.electionLog(); after != before {
 		t.Errorf("there was an election: the leaders were\n%s\nand are now\n%s", before, after)
 	}
 	wantSeparation()
@@ -141,8 +141,8 @@ sauh network apply`, clusterNIC, m.cluster(), vlanFlag)))
 	check()
 }
 
-// leaders returns n1's log of the store's elections.
-func (s *site) leaders() string {
+// electionLog returns n1's log of etcd's leader elections.
+func (s *site) electionLog() string {
 	s.t.Helper()
 	return s.nodes[0].run("journalctl -b -u sauh-agent | grep 'the store has a new leader'")
 }
@@ -158,7 +158,7 @@ func badNetworkChangeIsRolledBack(t *testing.T) {
 	g := n1.createGuest(100, "nas", "")
 	g.awaitWrites()
 	g.addToHA(n1)
-	check := s.undisturbed()
+	check := s.expectNoFencing()
 	n1.run("sauh network create vmbr9 --type bridge --cidr 10.9.9.1/24; sauh network apply; ip address show vmbr9 | " +
 		"grep 10.9.9.1")
 	const state = "cat /etc/network/interfaces; ip -4 -br address; ip -4 route; ls /sys/class/net/vmbr0/brif"
@@ -175,7 +175,7 @@ func badNetworkChangeIsRolledBack(t *testing.T) {
 		var err error
 		until(t, "the node to be idle enough for a trial", func() error {
 			_, err = n1.try("sauh network apply")
-			return is(err == nil || !strings.Contains(err.Error(), "less busy"), "%v", err)
+			return errorUnless(err == nil || !strings.Contains(err.Error(), "less busy"), "%v", err)
 		})
 		t.Log(err)
 		if err == nil || !strings.Contains(err.Error(), "rolled back") {

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// awaitInSync waits until a guest of m has a replica that is in sync, and compares the copies.
+// awaitInSync waits until the synchronous replica of a guest of m is in sync, and compares it with the guest's disks.
 func (g *probeGuest) awaitInSync(m *machine) {
 	g.t.Helper()
 	m.until("the replica to be in sync", fmt.Sprintf("sauh replication run %d-0", g.id))
@@ -47,7 +47,7 @@ func synchronousReplicasSurviveAPowerLoss(t *testing.T) {
 	file.awaitWrites()
 	n1.until("all replicas to be in sync", "test $(sauh replication list | grep -c ' in-sync') = 3")
 
-	each(s.nodes[:2], (*machine).kill)
+	forEach(s.nodes[:2], (*machine).kill)
 	n2.boot()
 	zvol.recoveredOn(s.nodes[1:2])
 	zvol.awaitWrites()
@@ -68,7 +68,8 @@ func synchronousReplicasSurviveAPowerLoss(t *testing.T) {
 	zvol.verify(3)
 }
 
-// trimFrees checks that a trim shrinks both copies of virtio1. usage, followed by its name, prints the size of one.
+// trimFrees checks that a trim shrinks both virtio1 and its replica. usage is a command that prints the size of the
+// volume whose name is appended to it.
 func (g *probeGuest) trimFrees(primary, replica *machine, usage string) {
 	g.t.Helper()
 	g.awaitInSync(primary)
@@ -84,7 +85,7 @@ func (g *probeGuest) trimFrees(primary, replica *machine, usage string) {
 	for m, was := range before {
 		until(g.t, m.name+" to free the space", func() error {
 			now := used(m)
-			return is(now < was/10, "it went from %v to %v", was, now)
+			return errorUnless(now < was/10, "it went from %v to %v", was, now)
 		})
 	}
 }

@@ -89,8 +89,8 @@ func (s *site) log(name string) string {
 // share is the directory that the machines mount at /mnt/share.
 func (s *site) share() string { return filepath.Join(s.dir, "share") }
 
-// shared copies a file there and returns its path in the machines.
-func (s *site) shared(path string) string {
+// copyToShare copies a file to the shared directory and returns its path in the machines.
+func (s *site) copyToShare(path string) string {
 	host(s.t, "cp", "-r", path, s.share())
 	return "/mnt/share/" + filepath.Base(path)
 }
@@ -234,8 +234,9 @@ func (s *site) awaitCluster() {
 	}
 }
 
-// undisturbed returns a function that checks that no node has been reset or fenced since.
-func (s *site) undisturbed() func() {
+// expectNoFencing returns a function that checks that no node has been reset or fenced since this call. Fencing a node
+// raises its epoch.
+func (s *site) expectNoFencing() func() {
 	s.t.Helper()
 	state := func() (lines []string) {
 		for i, n := range testutil.Value(s.nodes[0].status())(s.t).Nodes {

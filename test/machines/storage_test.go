@@ -15,17 +15,17 @@ const relaxedCeph = `sauh ceph conf | sed -E '/^(osd_heartbeat|mon_lease|mon_ele
 /^\[global\]/a osd_heartbeat_grace = 120\nbluestore_log_op_age = 120\nosd_mclock_skip_benchmark = true' >/root/ceph.conf
 sauh ceph conf --from /root/ceph.conf`
 
-// Two cores cannot carry Ceph on three emulated nodes.
+// Two cores are not enough for Ceph on three emulated nodes.
 func cephIsHealthyAfterAllNodesReboot(t *testing.T) {
 	prepared := preparedDisk(t)
 	s := newSite(t)
 	for i := 1; i <= 2; i++ {
 		s.addNode(i, prepared, s.dir).boot()
 	}
-	install(s, s.shared(debianPackage(t)))
+	install(s, s.copyToShare(debianPackage(t)))
 	n1 := s.nodes[0]
 	// ceph-crash would keep the node's only CPU busy with attempts to post reports.
-	each(s.nodes, func(m *machine) { m.run("systemctl mask ceph-crash; sauh ceph install") })
+	forEach(s.nodes, func(m *machine) { m.run("systemctl mask ceph-crash; sauh ceph install") })
 	const options = " --size 2 --min-size 2 --small"
 	n1.run("sauh ceph init" + options + "\n" + relaxedCeph)
 	t.Log(n1.run("sauh ceph setup --resume --osd /dev/vdb" + options))
@@ -35,7 +35,7 @@ func cephIsHealthyAfterAllNodesReboot(t *testing.T) {
 		t.Log(n1.until("Ceph to be healthy", `sleep 20 # each query takes seconds of CPU time
 s=$(sauh ceph status); echo "$s"
 echo "$s" | grep -q HEALTH_OK; echo "$s" | grep -q '2 of 2 up'`))
-		each(s.nodes, func(m *machine) {
+		forEach(s.nodes, func(m *machine) {
 			m.run(fmt.Sprintf(`systemctl is-active ceph-mon@%[1]s; systemctl is-active ceph-mgr@%[1]s
 systemctl is-active "ceph-osd@$(ls /var/lib/ceph/osd | cut -d- -f2)"`, m.name))
 		})
@@ -43,7 +43,7 @@ systemctl is-active "ceph-osd@$(ls /var/lib/ceph/osd | cut -d- -f2)"`, m.name))
 	healthy()
 	g := n1.createGuest(100, "ceph", "--set onboot=1 --set startup=down=20") // Ceph stops before it can shut down
 	g.awaitWrites()
-	each(s.nodes, (*machine).reboot)
+	forEach(s.nodes, (*machine).reboot)
 	s.awaitCluster()
 	healthy()
 	g.verify(2)
@@ -59,7 +59,7 @@ func guestRestartsAfterLosingItsNFSLocks(t *testing.T) {
 sauh vm set 101 --set "virtio0=$(sauh qm config 101 | sed -n 's/^virtio0: //p'),cache=writeback"; sauh vm start 101`)
 	direct.awaitWrites()
 	cached.awaitWrites()
-	check := s.undisturbed()
+	check := s.expectNoFencing()
 	n1.run(`nft add table inet outage; nft add chain inet outage out '{ type filter hook output priority 0; }'
 nft add rule inet outage out tcp dport 2049 drop; sleep 60; nft delete table inet outage`)
 	n1.until("the kernel to report the lost locks", "dmesg | grep 'NFS.*lost .* locks'")
@@ -70,10 +70,10 @@ nft add rule inet outage out tcp dport 2049 drop; sleep 60; nft delete table ine
 
 // startWithZFSAndLVM returns a running cluster whose first nodes have both.
 func startWithZFSAndLVM(t *testing.T, nodes int) *site {
-	openzfs := online(t, repository+"/scripts/openzfs.sh")
+	openzfs := hostWithNetwork(t, repository+"/scripts/openzfs.sh")
 	s := startCluster(t)
-	modules := s.shared(openzfs + "/modules")
-	each(s.nodes[:nodes], func(m *machine) {
+	modules := s.copyToShare(openzfs + "/modules")
+	forEach(s.nodes[:nodes], func(m *machine) {
 		m.run(`mkdir -p /lib/modules/$(uname -r)/extra
 cp ` + modules + `/*.ko /lib/modules/$(uname -r)/extra; depmod; modprobe zfs
 ` + aptInstall + "zfsutils-linux lvm2 thin-provisioning-tools")

@@ -11,17 +11,17 @@ import (
 	"sauh.dev/sauh/internal/core/rollout"
 )
 
-// A new release of Sauh arrives from an APT repository. Its installation restarts the agent that runs the update, and
-// its guard needs a reboot.
+// A new release of Sauh arrives from an APT repository. Its installation restarts the agent (the per-node daemon),
+// which runs the update. Replacing the guard (the self-fencing daemon) needs a reboot.
 func clusterUpdateRestartsNoGuest(t *testing.T) {
 	const version = "99.0.0"
-	online(t, "make", "-C", repository, "deb", "VERSION="+version)
+	hostWithNetwork(t, "make", "-C", repository, "deb", "VERSION="+version)
 	s := startCluster(t)
-	deb := s.shared(filepath.Join(repository, "out", "sauh_"+version+"_amd64.deb"))
+	deb := s.copyToShare(filepath.Join(repository, "out", "sauh_"+version+"_amd64.deb"))
 	n1 := s.nodes[0]
 	s.addNFS()
 	g := n1.createGuest(100, "nas", "")
-	each(s.nodes, func(m *machine) {
+	forEach(s.nodes, func(m *machine) {
 		m.run(`mkdir /srv/new; cd /srv/new; cp ` + deb + ` .; apt-ftparchive packages . >Packages
 echo 'deb [trusted=yes] file:/srv/new ./' >>/etc/apt/sources.list`)
 	})
@@ -41,7 +41,7 @@ echo 'deb [trusted=yes] file:/srv/new ./' >>/etc/apt/sources.list`)
 				if u.State == rollout.Failed {
 					t.Fatal(u.Error, "\n", observer.run("sauh task log "+u.Current().UPID))
 				}
-				return is(strings.Contains(steps, u.Nodes[i].Step), "%+v", u.Nodes[i])
+				return errorUnless(strings.Contains(steps, u.Nodes[i].Step), "%+v", u.Nodes[i])
 			})
 		}
 	}

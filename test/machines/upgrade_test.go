@@ -11,16 +11,16 @@ import (
 
 func packageUpgradeRestartsNoGuest(t *testing.T) {
 	const version = "99.0.0"
-	online(t, "make", "-C", repository, "deb", "VERSION="+version)
+	hostWithNetwork(t, "make", "-C", repository, "deb", "VERSION="+version)
 	s := startCluster(t)
-	deb := s.shared(filepath.Join(repository, "out", "sauh_"+version+"_amd64.deb"))
+	deb := s.copyToShare(filepath.Join(repository, "out", "sauh_"+version+"_amd64.deb"))
 	n1, n2 := s.nodes[0], s.nodes[1]
 	s.addNFS()
 	managed, plain := n1.createGuest(100, "nas", ""), n2.createGuest(101, "local", "")
 	managed.awaitWrites()
 	plain.awaitWrites()
 	managed.addToHA(n1)
-	check := s.undisturbed()
+	check := s.expectNoFencing()
 	processes := func() string { return n1.run("echo "+managed.pid()) + " " + n2.run("echo "+plain.pid()) }
 	before := processes()
 

@@ -20,7 +20,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// interrupted ends at the first signal. The commands in a root get that signal too, and the tests then clean up.
+// interrupted is cancelled at the first signal. The commands in the root file systems get that signal too, and the
+// tests then clean up.
 var interrupted, _ = signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 
 // machine is the directory of a root file system.
@@ -29,7 +30,8 @@ type machine string
 func newMachine(t *testing.T, suite string) machine {
 	t.Helper()
 	testutil.Must(t, interrupted.Err())
-	// The roots share the host's cgroups, so their `make down` would remove the host's lab.
+	// The root file systems share the host's cgroups, so `make down` in one would remove the host's lab (its test
+	// cluster).
 	cgroups := testutil.Value(sys.Cgroup2Root())(t)
 	if _, err := os.Stat(filepath.Join(string(cgroups), "sauh-lab-"+lab.DefaultName)); err == nil {
 		t.Fatal("these tests start the lab of `make up`, which is running: remove it with `sudo make down`")
@@ -53,9 +55,10 @@ func newMachine(t *testing.T, suite string) machine {
 }
 
 func (m machine) command(script string) *exec.Cmd {
-	const hangGuard = "2h"
-	script = strings.ReplaceAll(script, "sudo make up", "sudo make up IMAGES=build") // no test contacts a publisher
-	return exec.Command("timeout", "--foreground", hangGuard, "./root.sh", "enter", string(m), script)
+	const timeout = "2h"
+	// no test downloads images from their publishers
+	script = strings.ReplaceAll(script, "sudo make up", "sudo make up IMAGES=build")
+	return exec.Command("timeout", "--foreground", timeout, "./root.sh", "enter", string(m), script)
 }
 
 // run runs a script that must succeed and print all of want. It returns the duration.

@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/lab/image"
 )
 
+// The guard is the node's self-fencing daemon: it feeds the watchdog, and freezes guests when the node's lease expires.
 func TestAKVMGuestWithVhostIsFrozenThawedAndKilledWithoutAReset(t *testing.T) {
 	t.Parallel()
 	const modules = "i6300esb irqbypass kvm ccp kvm_amd tun tap vhost_iotlb vhost vhost_net"
@@ -20,10 +21,11 @@ func TestAKVMGuestWithVhostIsFrozenThawedAndKilledWithoutAReset(t *testing.T) {
 	if !strings.Contains(printed[running].text, "vhost-") || !strings.Contains(frozen, "kvm-nx-lpage") {
 		t.Errorf("the cgroup lacks the threads of KVM and vhost: %s", frozen)
 	}
-	pausedWithoutReset(t, printed)
+	mustPauseWithoutReset(t, printed)
 	find(t, printed, running, "FENCED removed=true")
 }
 
+// If a storage allows late writes (kernel retries that arrive after the guest was frozen), the guard resets the node.
 func TestTheGuardResetsWithSysrqBeforeTheDeadline(t *testing.T) {
 	t.Parallel()
 	printed := boot(t, "late-writes", "i6300esb", "-no-reboot")
@@ -68,8 +70,8 @@ func TestAnITCOWatchdogIsPreferredToSoftdogAndCountedTwice(t *testing.T) {
 	printed := boot(t, "kill", iTCOModules, q35()...)
 	first := find(t, printed, 0, `GUARD identity="iTCO_wdt" grade=hardware timeout=6 `)
 	lived := printed[len(printed)-1].at - printed[find(t, printed, first, "KILL")].at
-	if lived <= watchdog()+time.Second || lived > 2*watchdog()+100*time.Millisecond {
-		t.Errorf("the machine kept running for %v, want two countdowns of %v", lived, watchdog())
+	if lived <= watchdogTimeout()+time.Second || lived > 2*watchdogTimeout()+100*time.Millisecond {
+		t.Errorf("the machine kept running for %v, want two countdowns of %v", lived, watchdogTimeout())
 	}
 }
 
@@ -77,6 +79,6 @@ func TestAnIPMIWatchdogResetsAMachineWhoseGuardIsKilled(t *testing.T) {
 	t.Parallel()
 	printed := boot(t, "kill", "ipmi_msghandler ipmi_si ipmi_watchdog",
 		"-device", "ipmi-bmc-sim,id=bmc", "-device", "isa-ipmi-kcs,bmc=bmc", "-no-reboot")
-	first := find(t, printed, 0, armed("IPMI", "hardware"))
+	first := find(t, printed, 0, armedStatus("IPMI", "hardware"))
 	checkResetDelay(t, printed[find(t, printed, first, "KILL")], printed[len(printed)-1])
 }

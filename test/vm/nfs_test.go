@@ -51,8 +51,8 @@ func compile(t *testing.T, args ...string) (program string) {
 // hostModules are the 9p modules, in dependency order, through which a VM sees the host's programs.
 const hostModules = "netfs 9pnet 9pnet_virtio 9p "
 
-// hangGuard stops a VM that does not finish. It is not a speed target.
-const hangGuard = 90 * time.Minute
+// vmTimeout stops a VM that does not finish. It is not a speed target.
+const vmTimeout = 90 * time.Minute
 
 // runInVM boots a VM with that many CPUs, whose init runs tests with args. The tests must pass. It returns their
 // output.
@@ -72,7 +72,7 @@ func runInVMWith(t *testing.T, cpus int, o image.DirectOptions, devices []string
 		"-m", "1536", "-smp", strconv.Itoa(cpus), "-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
 		"-kernel", kernel, "-initrd", initrd,
 		"-append", "console=ttyS0 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init -- -test.v "+
-			"-test.timeout="+hangGuard.String()+" "+strings.Join(args, " "),
+			"-test.timeout="+vmTimeout.String()+" "+strings.Join(args, " "),
 		"-serial", "stdio", "-virtfs", "local,path=/usr,mount_tag=usr,security_model=none,readonly=on")...)
 	machine.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	out, err := machine.StdoutPipe()
@@ -82,7 +82,7 @@ func runInVMWith(t *testing.T, cpus int, o image.DirectOptions, devices []string
 	if err := machine.Start(); err != nil {
 		t.Fatal(err)
 	}
-	stop := time.AfterFunc(hangGuard+time.Minute, func() { _ = machine.Process.Kill() })
+	stop := time.AfterFunc(vmTimeout+time.Minute, func() { _ = machine.Process.Kill() })
 	defer stop.Stop()
 	passed := false
 	for in := bufio.NewScanner(out); in.Scan(); {

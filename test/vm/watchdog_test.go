@@ -63,7 +63,7 @@ func boot(t *testing.T, scenario, modules string, options ...string) []line {
 		t.Fatal(err)
 	}
 	_ = write.Close()
-	stop := time.AfterFunc(hangGuard, func() { _ = cmd.Process.Kill() })
+	stop := time.AfterFunc(vmTimeout, func() { _ = cmd.Process.Kill() })
 	defer stop.Stop()
 	var printed []line
 	in := bufio.NewScanner(read)
@@ -104,11 +104,12 @@ func find(t *testing.T, printed []line, from int, prefix string) int {
 	return 0
 }
 
+// The guard is the node's self-fencing daemon, and the only process that feeds the watchdog.
 func TestWatchdogResetsAfterGuardIsKilledAndResetIsReported(t *testing.T) {
 	t.Parallel()
 	printed := boot(t, "kill", "i6300esb")
 	first := find(t, printed, 0, "GUARD")
-	if want := armed("i6300ESB timer", "hardware"); printed[first].text != want {
+	if want := armedStatus("i6300ESB timer", "hardware"); printed[first].text != want {
 		t.Errorf("got %s, want %s", printed[first].text, want)
 	}
 	kill := find(t, printed, first, "KILL")
@@ -119,12 +120,12 @@ func TestWatchdogResetsAfterGuardIsKilledAndResetIsReported(t *testing.T) {
 	}
 }
 
-// watchdog returns the timeout that the guard sets on the watchdog.
-func watchdog() time.Duration { return lease.GuardParams().Watchdog }
+// watchdogTimeout returns the timeout that the guard sets on the watchdog.
+func watchdogTimeout() time.Duration { return lease.GuardParams().Watchdog }
 
-// armed returns the guard's expected watchdog status on a first boot.
-func armed(identity, grade string) string {
-	return fmt.Sprintf("GUARD identity=%q grade=%s timeout=%d reset=false", identity, grade, int(watchdog().Seconds()))
+// armedStatus returns the guard's expected watchdog status on a first boot.
+func armedStatus(identity, grade string) string {
+	return fmt.Sprintf("GUARD identity=%q grade=%s timeout=%d reset=false", identity, grade, int(watchdogTimeout().Seconds()))
 }
 
 // checkResetDelay checks how long the VM ran after its guard was killed. The VM prints a line every 50 ms.
@@ -132,10 +133,10 @@ func checkResetDelay(t *testing.T, kill, last line) {
 	t.Helper()
 	lived := last.at - kill.at
 	t.Logf("the machine kept running for %v after the guard was killed", lived)
-	if lived > watchdog()+100*time.Millisecond {
-		t.Errorf("the machine kept running for %v, the watchdog has %v", lived, watchdog())
+	if lived > watchdogTimeout()+100*time.Millisecond {
+		t.Errorf("the machine kept running for %v, the watchdog has %v", lived, watchdogTimeout())
 	}
-	if lived < watchdog()/2 {
+	if lived < watchdogTimeout()/2 {
 		t.Errorf("the machine stopped after %v, so not because of its watchdog", lived)
 	}
 }
@@ -145,14 +146,14 @@ func TestSoftdogResetsAndIsReportedAsLowerGrade(t *testing.T) {
 	// softdog keeps no boot status across a reset, so the VM exits there
 	printed := boot(t, "kill", "softdog", "-no-reboot")
 	first := find(t, printed, 0, "GUARD")
-	if want := armed("Software Watchdog", "software"); printed[first].text != want {
+	if want := armedStatus("Software Watchdog", "software"); printed[first].text != want {
 		t.Errorf("got %s, want %s", printed[first].text, want)
 	}
 	checkResetDelay(t, printed[find(t, printed, first, "KILL")], printed[len(printed)-1])
 }
 
-// pausedWithoutReset checks that the guest was frozen in time, stayed frozen and was thawed.
-func pausedWithoutReset(t *testing.T, printed []line) {
+// mustPauseWithoutReset checks that the guest was frozen in time, stayed frozen and was thawed.
+func mustPauseWithoutReset(t *testing.T, printed []line) {
 	t.Helper()
 	silence := find(t, printed, 0, "SILENCE")
 	frozen := find(t, printed, silence, "FROZEN")

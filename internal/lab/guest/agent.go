@@ -87,7 +87,7 @@ func (g *Guest) serveAgent(ctx context.Context, powerOff func()) error {
 	}
 }
 
-// agent returns the probe guest's QEMU guest agent.
+// agent returns this guest's implementation of the QEMU guest agent.
 func (g *Guest) agent(powerOff func()) *qga.Server {
 	return &qga.Server{Version: "sauh-guest", Handlers: map[string]qga.Handler{
 		"guest-shutdown": func(json.RawMessage) (any, error) {

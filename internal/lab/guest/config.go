@@ -19,7 +19,7 @@ const configMagic = "SAUHCFG1"
 // configHeader is magic, length and CRC-32C of the JSON that follows.
 const configHeader = len(configMagic) + 4 + 4
 
-// Config is what distinguishes one probe guest from another.
+// Config is what distinguishes one probe guest (the lab's test guest) from another.
 type Config struct {
 	IP       netip.Prefix `json:"ip"`               // address with prefix length, such as "10.10.1.100/24"
 	Gateway  netip.Addr   `json:"gateway,omitzero"` // optional

@@ -31,7 +31,7 @@ func testConfig() Config {
 	}
 }
 
-// newGuest creates a guest with an open ledger in a file of 1 MiB.
+// newGuest creates a guest with an open ledger (the log of write verification records) in a file of 1 MiB.
 func newGuest(t *testing.T) *Guest {
 	t.Helper()
 	f, err := os.CreateTemp(t.TempDir(), "ledger")

@@ -22,7 +22,7 @@ const (
 	defaultRate   = 1 << 20
 )
 
-// Stats is the response of /stats.
+// Stats is the response of /stats. Ledger describes the guest's log of write verification records.
 type Stats struct {
 	Hostname    string       `json:"hostname"`
 	UptimeMS    int64        `json:"uptime_ms"`

@@ -28,8 +28,8 @@ import (
 // hangLimit bounds each wait. A boot under TCG takes 4 to 15 s.
 const hangLimit = 3 * time.Minute
 
-// real is a probe guest in a real QEMU.
-type real struct {
+// qemuGuest is a probe guest (the lab's test guest) in a real QEMU.
+type qemuGuest struct {
 	t    *testing.T
 	p    *qemu.Process
 	qga  *qga.Client
@@ -104,7 +104,7 @@ func freePort(t *testing.T) int {
 	return l.Addr().(*net.TCPAddr).Port
 }
 
-func bootReal(t *testing.T) *real {
+func bootReal(t *testing.T) *qemuGuest {
 	t.Helper()
 	testutil.Slow(t, "boots a guest four times")
 	if !testutil.Privileged() {
@@ -136,7 +136,7 @@ func bootReal(t *testing.T) *real {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := &real{t: t, p: p, qga: qga.Open(s.AgentSocket()), http: fmt.Sprintf("http://127.0.0.1:%d", port)}
+	r := &qemuGuest{t: t, p: p, qga: qga.Open(s.AgentSocket()), http: fmt.Sprintf("http://127.0.0.1:%d", port)}
 	var wg sync.WaitGroup
 	ctx, cancel := context.WithCancel(context.Background())
 	wg.Go(func() {
@@ -172,7 +172,7 @@ func bootReal(t *testing.T) *real {
 }
 
 // await polls until ok.
-func (r *real) await(what string, ok func() bool) {
+func (r *qemuGuest) await(what string, ok func() bool) {
 	r.t.Helper()
 	start := time.Now()
 	err := testutil.Poll(50*time.Millisecond, hangLimit, func() error {
@@ -189,14 +189,14 @@ func (r *real) await(what string, ok func() bool) {
 	r.t.Logf("%s after %s", what, time.Since(start).Round(10*time.Millisecond))
 }
 
-func (r *real) responds() bool {
+func (r *qemuGuest) responds() bool {
 	ctx, cancel := context.WithTimeout(r.t.Context(), time.Second)
 	defer cancel()
 	return r.qga.Ping(ctx) == nil
 }
 
 // reported returns whether QEMU reported an incident of kind k, and discards the incidents up to it.
-func (r *real) reported(k health.IncidentKind) bool {
+func (r *qemuGuest) reported(k health.IncidentKind) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for n, i := range r.seen {
@@ -209,7 +209,7 @@ func (r *real) reported(k health.IncidentKind) bool {
 }
 
 // request sends an HTTP request to the guest.
-func (r *real) request(path string) {
+func (r *qemuGuest) request(path string) {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(r.t.Context(), hangLimit)
 	defer cancel()
@@ -227,13 +227,13 @@ func (r *real) request(path string) {
 	}
 }
 
-func (r *real) is(c health.Condition) bool {
+func (r *qemuGuest) hasCondition(c health.Condition) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.condition.AgentReady == c.AgentReady && r.condition.Fault == c.Fault
 }
 
-func (r *real) status() string {
+func (r *qemuGuest) status() string {
 	s, err := r.p.Status(r.t.Context())
 	if err != nil {
 		r.t.Fatal(err)
@@ -241,7 +241,7 @@ func (r *real) status() string {
 	return s.Status
 }
 
-func (r *real) must(err error) {
+func (r *qemuGuest) must(err error) {
 	r.t.Helper()
 	if err != nil {
 		r.t.Fatal(err)
@@ -259,7 +259,7 @@ func TestRealProbeGuestRespondsFailsAndIsReset(t *testing.T) {
 		t.Errorf("%q %v", s, err)
 	}
 
-	r.await("the watcher has its first response", func() bool { return r.is(health.Condition{AgentReady: true}) })
+	r.await("the watcher has its first response", func() bool { return r.hasCondition(health.Condition{AgentReady: true}) })
 
 	r.request("/agent?silent=1")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -268,12 +268,12 @@ func TestRealProbeGuestRespondsFailsAndIsReset(t *testing.T) {
 		t.Errorf("silent: %v", err)
 	}
 	r.await("the unresponsive guest is unhealthy", func() bool {
-		return r.is(health.Condition{AgentReady: true, Fault: health.FaultUnresponsive})
+		return r.hasCondition(health.Condition{AgentReady: true, Fault: health.FaultUnresponsive})
 	})
 	r.request("/agent?silent=0")
 	r.await("it responds again", r.responds)
 
-	r.await("it is healthy again", func() bool { return r.is(health.Condition{AgentReady: true}) })
+	r.await("it is healthy again", func() bool { return r.hasCondition(health.Condition{AgentReady: true}) })
 
 	r.request("/panic")
 	r.await("the panic is detected", func() bool { return r.reported(health.Panicked) })
@@ -284,12 +284,12 @@ func TestRealProbeGuestRespondsFailsAndIsReset(t *testing.T) {
 	r.request("/panic")
 	r.await("it is stopped after a panic", func() bool { return r.status() == "guest-panicked" })
 	r.await("the panicked guest is unhealthy", func() bool {
-		return r.is(health.Condition{AgentReady: true, Fault: health.FaultPanicked}) ||
-			r.is(health.Condition{Fault: health.FaultPanicked})
+		return r.hasCondition(health.Condition{AgentReady: true, Fault: health.FaultPanicked}) ||
+			r.hasCondition(health.Condition{Fault: health.FaultPanicked})
 	})
 	r.must(r.p.Reset(t.Context()))
 	r.await("it responds after an external reset", r.responds)
-	r.await("it is healthy after the reset", func() bool { return r.is(health.Condition{AgentReady: true}) })
+	r.await("it is healthy after the reset", func() bool { return r.hasCondition(health.Condition{AgentReady: true}) })
 
 	r.request("/hang")
 	r.await("a hung guest is unresponsive", func() bool { return !r.responds() })

@@ -14,9 +14,9 @@ import (
 // ServiceCommand is the argument that makes the guest's program call [RunService].
 const ServiceCommand = "serve"
 
-// RunService provides the probe guest's services inside another operating system, which owns the network and the power
-// button. It keeps the ledger (the write verification records) on device, and refuses a device without a configuration
-// block. It returns only with an error.
+// RunService provides the services of the probe guest (the lab's test guest) inside another operating system, which
+// owns the network and the power button. It keeps the ledger (the write verification records) on device, and refuses a
+// device without a configuration block. It returns only with an error.
 func RunService(ctx context.Context, device string) error {
 	booted := time.Now()
 	dev, err := openDisk(ctx, device)

@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/lab/integrity"
 )
 
-// Guest holds the services of one boot. It contains nothing that requires running as init.
+// Guest holds the services of one boot of the lab's test guest, including the ledger (a log of numbered records for
+// write verification). It contains nothing that requires running as init.
 type Guest struct {
 	config     Config
 	boot       ledger.BootID

@@ -1,6 +1,6 @@
-// Package image builds the disk image of the probe guest: Debian's cloud kernel, an initramfs with the project's guest
-// program as init, and a boot loader, in a sparse raw file of 128 MiB. Each guest then gets a copy with its own address
-// ([Personalize]).
+// Package image builds the disk image of the probe guest, the lab's test guest: Debian's cloud kernel, an initramfs
+// with the project's guest program as init, and a boot loader, in a sparse raw file of 128 MiB. Each guest then gets a
+// copy with its own address ([Personalize]).
 //
 // It installs nothing on the host: the kernel package is downloaded and unpacked into a cache directory. It runs
 // apt-get, dpkg-deb, mtools and syslinux.

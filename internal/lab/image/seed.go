@@ -11,7 +11,8 @@ import (
 	"sauh.dev/sauh/internal/lab/guest"
 )
 
-// seedUserData installs the probe's services. The disk is the guest's second VirtIO disk.
+// seedUserData installs the services of the probe guest (the lab's test guest). The seed disk is the guest's second
+// VirtIO disk.
 const seedUserData = `#cloud-config
 package_update: false
 ssh_genkeytypes: [ed25519]

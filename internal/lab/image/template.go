@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// ErrNoBusyBox means that the probe container's template cannot be built.
+// ErrNoBusyBox means that the template of the probe container (the lab's test container) cannot be built.
 var ErrNoBusyBox = errors.New("the probe container needs a static BusyBox: run `apt-get install busybox-static`")
 
 const busybox = "/bin/busybox"

@@ -14,7 +14,7 @@ import (
 const (
 	// FileName is the only name of a regular file that the guest accepts as a device. It creates the file, sparse.
 	FileName = "integrity.img"
-	// ContainerFile is that file on the root file system of the probe container.
+	// ContainerFile is that file on the root file system of the lab's test container.
 	ContainerFile = "/var/lib/probe/" + FileName
 )
 

@@ -18,7 +18,7 @@ type Config struct {
 	Device string
 	// Offset and Size are in bytes, and multiples of [ClusterSize].
 	Offset, Size int64
-	// OldClusters is how many clusters of old data are spread evenly over the upper 84% of the region.
+	// OldClusters is how many clusters of initial ("old") data Prepare spreads evenly over the upper 84% of the region.
 	OldClusters int
 	// Seed selects the requests. Their interleaving is up to the guest.
 	Seed uint64
@@ -34,7 +34,7 @@ const (
 	batchTimeout = 2 * time.Minute
 )
 
-// Disk is the client's knowledge of the region. Call Start, Stop and Verify in turn, from one goroutine.
+// Disk is the client's record of what the region holds. Call Start, Stop and Verify in turn, from one goroutine.
 type Disk struct {
 	config Config
 	layout *layout

@@ -8,7 +8,7 @@ type layout struct {
 	run        uint64
 	version    int64
 	first, end int64          // the region, in clusters
-	used       map[int64]bool // false for old data that must stay untouched
+	used       map[int64]bool // false for initial data that must stay untouched
 	writable   []int64
 	last       int64 // the cluster of the previous request
 	// budget is the number of new clusters that the writers may allocate, and left is how many of those remain.

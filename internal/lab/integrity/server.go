@@ -16,7 +16,7 @@ type Server struct {
 	Boot string
 
 	mu    sync.RWMutex      // held for reading during a request
-	conns map[net.Conn]bool // opened since the last fence
+	conns map[net.Conn]bool // the connections opened since the last call of fence
 }
 
 // ServeHTTP takes over the connection until the client closes it.

@@ -9,8 +9,8 @@ import (
 	"sauh.dev/sauh/internal/lab/guest"
 )
 
-// Dirty makes the guest at target dirty an area of size MiB repeatedly, at rate MiB/s; rate 0 stops it. With random,
-// the memory holds incompressible data. It returns when the guest has accepted the request.
+// Dirty makes the test guest at target dirty an area of size MiB repeatedly, at rate MiB/s; rate 0 stops it. With
+// random, the memory holds incompressible data. It returns when the guest has accepted the request.
 func Dirty(ctx context.Context, target string, rate, size int, random bool) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()

@@ -38,8 +38,8 @@ func httpGet(t *testing.T, path string) []byte {
 	return text
 }
 
-// acknowledged waits until a ledger probe's history holds n records more than before.
-func acknowledged(t *testing.T, history *lockedBuffer, n int) {
+// awaitAcks waits until the history of a write verification probe ([probe.Ledger]) holds n more acknowledged records.
+func awaitAcks(t *testing.T, history *lockedBuffer, n int) {
 	t.Helper()
 	before := history.count(`"kind":"ack"`)
 	testutil.Eventually(t, "the ledger acknowledges records", func() bool {
@@ -148,11 +148,11 @@ func TestALedgerLosesNothingWhenItsGuestIsKilledAndTamperingIsFound(t *testing.T
 
 	const kills = 3
 	for range kills {
-		acknowledged(t, history, 100)
+		awaitAcks(t, history, 100)
 		m.kill()
 		m = bootGuest(t, disk, "tap1")
 	}
-	acknowledged(t, history, 100)
+	awaitAcks(t, history, 100)
 	sum, err := client.Stop()
 	if err != nil || sum.Connections < kills+1 {
 		t.Errorf("client: %+v, %v", sum, err)
@@ -210,12 +210,12 @@ func TestGuestSurvivesRawQMPMigrations(t *testing.T) {
 
 	for i, dirty := range []int{0, 50, 200} {
 		httpGet(t, fmt.Sprintf("/dirty?mib_per_s=%d&mib=64", dirty))
-		acknowledged(t, history, 100)
+		awaitAcks(t, history, 100)
 		from := probe.Now()
 		var info map[string]any
 		m, info = migrate(t, m, disk, fmt.Sprintf("tap%d", (i+1)%2))
 		to := probe.Now()
-		acknowledged(t, history, 100)
+		awaitAcks(t, history, 100)
 		testutil.Eventually(t, "an echo after the migration", func() bool {
 			_, ok := probe.FirstReply(echo.Series(), to)
 			return ok

@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/lab/guest/ledger"
 )
 
-// Kinds of a ledger probe's lines: its history.
+// Kinds of the lines that the write verification probe ([Ledger]) writes. Together they are its history.
 const (
 	KindAck        = "ack"        // the guest acknowledged that the record is on its disk
 	KindUnknown    = "unknown"    // the record was sent without a response, so it may or may not be on the disk

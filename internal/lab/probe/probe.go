@@ -1,5 +1,6 @@
-// Package probe measures a probe guest from outside, as its users would experience it: reachability ([Echo]),
-// continuity of connections ([Stream], [Download]), and durability of acknowledged writes ([Ledger], [Verify]).
+// Package probe has the probes: clients that measure the lab's test guest (the probe guest) from outside, as its users
+// would experience it. They measure reachability ([Echo]), continuity of connections ([Stream], [Download]), and
+// durability of acknowledged writes ([Ledger], [Verify]).
 //
 // A probe knows nothing about nodes, migrations or faults. It records timestamped observations, one JSON object per
 // line, and the code that injected the faults evaluates windows of them afterwards ([Gaps]). Times are the host's

@@ -261,7 +261,8 @@ func TestAFileThatDoesNotExistIsAnError(t *testing.T) {
 	}
 }
 
-// ledgerGuest serves a ledger in a file on loopback and returns both.
+// ledgerGuest serves a ledger (the log of write verification records) from a file on loopback, and returns its address
+// and the file.
 func ledgerGuest(t *testing.T, wrap func(net.Listener) net.Listener) (target string, disk *os.File) {
 	t.Helper()
 	disk, err := os.CreateTemp(t.TempDir(), "ledger")

@@ -54,7 +54,7 @@ type Fault struct {
 // maxFaults limits the listed faults; all are counted.
 const maxFaults = 100
 
-// Verdict is the result of comparing a ledger with a history.
+// Verdict is the result of comparing a ledger (the numbered records on the guest's disk) with a history.
 type Verdict struct {
 	Acknowledged int `json:"acknowledged"`
 	// Lost counts acknowledged records whose slot is empty.

@@ -43,7 +43,7 @@ type Backend struct {
 	Storage string // its name in the cluster
 	Type    string // in storage.cfg
 	About   string
-	Format  string // of a probe guest's disk
+	Format  string // the disk format of a probe guest (the lab's test guest)
 	// Replicated is set if each node has its own pool, so guests need replication jobs to fail over.
 	Replicated bool
 	// Programs are its prerequisites, and Daemons the names of its processes.
@@ -144,7 +144,7 @@ func SetBootScripts(ctx context.Context, l *lab.Lab, script string) error {
 func addDir(ctx context.Context, _ *lab.Lab, c *client.Client) error {
 	return c.AddStorage(ctx, dirStorage, map[string]string{
 		"type": "dir", "path": NAS, "shared": "1", "content": "images,rootdir,iso,vztmpl,import,snippets,backup",
-		"late-writes": "no", // the directory is local to the host
+		"late-writes": "no", // the directory is local to the host, so no write can arrive after its guest was frozen
 	})
 }
 
@@ -173,7 +173,8 @@ func addNFS(ctx context.Context, l *lab.Lab, c *client.Client) error {
 	})
 }
 
-// addCeph runs the documented command, which adds the storage last. The agents start Ceph's daemons after a boot.
+// addCeph runs the documented command, which adds the storage last. Each node's agent (Sauh's per-node daemon) starts
+// Ceph's daemons after a boot.
 func addCeph(ctx context.Context, l *lab.Lab, c *client.Client) error {
 	argv := []string{
 		"sauh", "ceph", "setup", "--osd", "/var/lib/ceph/disk", "--osd-size", "16G", "--small", "--pool", cephStorage,

@@ -10,8 +10,9 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 )
 
-// configureAgents tells each node that it is in a lab, and its port on the host, since a browser cannot reach
-// the nodes' own addresses. It restarts one agent at a time, so that a running cluster keeps its quorum.
+// configureAgents tells each node's agent (Sauh's per-node daemon) that it is in a lab, and its port on the host, since
+// a browser cannot reach the nodes' own addresses. It restarts one agent at a time, so that a running cluster keeps its
+// quorum.
 func (s *setup) configureAgents(ctx context.Context) error {
 	if err := s.readNodes(ctx); err != nil {
 		return err

@@ -16,7 +16,7 @@ import (
 
 const (
 	clusterName = "lab"
-	// joinTimeout is far beyond the 5 s that the store needs to admit a voter.
+	// joinTimeout is far beyond the 5 s that etcd needs to admit a voter.
 	joinTimeout = 2 * time.Minute
 )
 

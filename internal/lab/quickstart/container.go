@@ -21,8 +21,8 @@ const (
 	firstContainerID model.VMID = 140
 )
 
-// addContainer returns when the probe container runs under HA and responds. It is always on the shared directory. On a
-// machine that cannot run containers, this step is skipped.
+// addContainer returns when the probe container (the lab's test container) runs under HA and responds. It is always on
+// the shared directory. On a machine that cannot run containers, this step is skipped.
 func (s *setup) addContainer(ctx context.Context) error {
 	if s.NoContainer {
 		return nil

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	// A probe guest's ID is also the last part of its address; the lab's own is .254.
+	// The ID of a probe guest (the lab's test guest) is also the last byte of its address; the lab itself has .254.
 	firstGuestID, lastGuestID model.VMID = 100, 253
 )
 

@@ -57,8 +57,8 @@ func (s *setup) addLogin(ctx context.Context) error {
 	})
 }
 
-// addClusterAddress sets the cluster address. It keeps an address that the user has set, although no host port is
-// forwarded to it.
+// addClusterAddress sets the cluster address, the floating IP address of the web UI and the API. It keeps an address
+// that the user has set, although no host port is forwarded to it.
 func (s *setup) addClusterAddress(ctx context.Context) error {
 	if s.web = s.nodes[0].Forward; s.forward == "" {
 		return nil

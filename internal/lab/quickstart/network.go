@@ -12,8 +12,8 @@ import (
 // networkName is the private network, which new guests get by default.
 const networkName = "private"
 
-// addNetwork creates the private network and opens the cluster's port forwards on the host. A node on which the
-// network does not work is only reported, since the probe guests are on vmbr0.
+// addNetwork creates the private network and opens the cluster's port forwards on the host. A node on which the network
+// does not work is only reported, since the lab's test guests are on vmbr0.
 func (s *setup) addNetwork(ctx context.Context) error {
 	s.progress("creating the guest network %s", networkName)
 	if err := s.ensure(ctx, "create the network "+networkName, firstNode(), s.createNetwork); err != nil {

@@ -1,8 +1,9 @@
-// Package quickstart turns a lab into a cluster that is ready to use: three nodes, a storage, tested fence devices, a
-// login, the API on the host's loopback, a private network, an image source, and a VM and a container under HA. It is
-// `sauh lab quickstart` and `make up`.
+// Package quickstart turns a lab (test nodes in namespaces on one host) into a cluster that is ready to use: three
+// nodes, a storage, tested fence devices, a login, the API on the host's loopback, a private network, an image source,
+// and a small test VM and container under HA (the probe guest and the probe container). It implements `sauh lab
+// quickstart` and `make up`.
 //
-// It measures nothing (that is study) and configures the nodes only through their public API.
+// It measures nothing (see package study) and configures the nodes only through their public API.
 //
 // Invariant: every step looks at what exists and adds what is missing, so a run can be interrupted anywhere and
 // repeated, and no step deletes a guest or a disk. Start reading with [Run].
@@ -52,7 +53,7 @@ type Options struct {
 
 const (
 	nodeCount = 3
-	// stepTimeout is a hang guard: steps take seconds, and up to a minute on a busy machine without KVM.
+	// stepTimeout only ends a hang: steps take seconds, and up to a minute on a busy machine without KVM.
 	stepTimeout = 5 * time.Minute
 	// pollInterval keeps waiting cheap on a machine that is busy emulating guests.
 	pollInterval = 250 * time.Millisecond
@@ -60,7 +61,7 @@ const (
 	reportInterval = 20 * time.Second
 )
 
-// setup is one run.
+// setup is the state of one call of Run.
 type setup struct {
 	Options
 	lab      *lab.Lab

@@ -19,7 +19,7 @@ type state struct {
 	Password string `json:"password"`
 	// Storage is the back end that was chosen last.
 	Storage string `json:"storage"`
-	// Guests has the probe guest of each back end.
+	// Guests has the ID of the probe guest (the lab's test VM) on each back end.
 	Guests map[string]model.VMID `json:"guests"`
 	// Container is the probe container, which is on the shared directory.
 	Container model.VMID `json:"container,omitempty"`

@@ -1,4 +1,5 @@
-// Package system moves a process into the Debian 13 system that scripts/setup.sh builds for the lab and the tests.
+// Package system moves a process into the Debian 13 root file system (the "system") that scripts/setup.sh builds for
+// the lab and the tests.
 //
 // In a mount namespace of its own, the process gets the system's /boot, /etc, /usr and /var in place of the host's. All
 // other paths, and the processes, the network and the cgroups, remain the host's.
@@ -24,7 +25,8 @@ const Dir = "/var/cache/sauh/system"
 // markerFile exists only in the lab's Debian system, not on the host.
 const markerFile = "/etc/sauh-lab-system"
 
-// replacedDirs returns the host directories that the system's replace. /var must be last, because it contains Dir.
+// replacedDirs returns the host directories that are replaced by those of the system. /var must be last, because it
+// contains Dir.
 func replacedDirs() []string { return []string{"/boot", "/etc", "/usr", "/var"} }
 
 // ErrUnavailable means that the system has not been built, or that this process may not enter it.

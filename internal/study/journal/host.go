@@ -11,7 +11,7 @@ import (
 )
 
 // DescribeHost describes this machine. Fields that cannot be read stay empty. The caller adds QEMU and Accel later,
-// from the agents.
+// from the nodes' API.
 func DescribeHost(v model.Version) Host {
 	name, _ := os.Hostname()
 	h := Host{

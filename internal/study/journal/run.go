@@ -23,7 +23,8 @@ type Run struct {
 	Migrations []Migration
 	// SetupMigrations are Sauh's live migrations that place a guest before a power cut. They have no baseline.
 	SetupMigrations []MigrationResult
-	// LocalMigrations are the live migrations that copy a local disk under the integrity workload.
+	// LocalMigrations are the live migrations that copy a local disk under the integrity workload (verified parallel
+	// disk writes).
 	LocalMigrations []MigrationResult
 	Integrity       []IntegrityCheck
 	Transfers       []Transfer

@@ -35,8 +35,8 @@ func migrationResult(from, to string, at, gap, total time.Duration) MigrationRes
 	}
 }
 
-// good is a run that reached its targets.
-func good() *Run {
+// passingRun returns a run that reached its targets.
+func passingRun() *Run {
 	r := &Run{
 		Begin: time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC), Length: sec(150), Nodes: []string{"n1", "n2", "n3"},
 		Host: Host{
@@ -151,9 +151,9 @@ func good() *Run {
 	return r
 }
 
-// bad is a run with many failures, and with texts that need escaping.
-func bad() *Run {
-	r := good()
+// failingRun returns a run with many failures, and with texts that need escaping.
+func failingRun() *Run {
+	r := passingRun()
 	r.Parameters[1].Pass, r.Parameters[1].Checks[0].Pass, r.Parameters[1].Measured = false, false, nil
 	r.Parameters[1].Checks[0].Measured = nil
 	r.Migrations[0].Sauh = MigrationResult{
@@ -173,7 +173,7 @@ func bad() *Run {
 }
 
 func TestTheSummaryOfARunThatPassed(t *testing.T) {
-	got, err := Summary(good())
+	got, err := Summary(passingRun())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -181,7 +181,7 @@ func TestTheSummaryOfARunThatPassed(t *testing.T) {
 }
 
 func TestTheSummaryOfARunThatFailedHasNullForWhatIsMissing(t *testing.T) {
-	got, err := Summary(bad())
+	got, err := Summary(failingRun())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -218,7 +218,7 @@ func TestRunPassesOnlyIfAllCriteriaAreMetAndNoStepFails(t *testing.T) {
 		"a step failed": {func(r *Run) { r.Failures = []Failure{{Step: "x"}} }, false},
 		"no criteria":   {func(r *Run) { r.Parameters = nil }, false},
 	} {
-		r := good()
+		r := passingRun()
 		tt.change(r)
 		if got := r.Passed(); got != tt.want {
 			t.Errorf("%s: got %v, want %v", name, got, tt.want)

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func compared() *Comparison {
+func exampleComparison() *Comparison {
 	return &Comparison{Storages: []Storage{
 		{
 			Name: "local", GoodFor: "one node", Figures: map[string]float64{
@@ -21,7 +21,7 @@ func compared() *Comparison {
 }
 
 func TestStoragesAsJSONLeaveOutWhatWasNotMeasured(t *testing.T) {
-	text, err := json.Marshal(compared().Storages[2])
+	text, err := json.Marshal(exampleComparison().Storages[2])
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -104,8 +104,9 @@ func summarizeFailover(f Failover) failover {
 	return s
 }
 
-// Totals adds up the ledgers of all guests. Each check reads a whole ledger, so a guest counts with the
-// acknowledgements of its last check, and with the worst damage that any check found.
+// Totals adds up the checks of all guests' ledgers (their numbered write verification records). Each check reads a
+// whole ledger, so a guest counts with the acknowledgements of its last check, and with the worst damage that any check
+// found.
 func Totals(checks []LedgerCheck) (acknowledged, lost, wrong int) {
 	acks, losts, wrongs := map[string]int{}, map[string]int{}, map[string]int{}
 	for _, c := range checks {

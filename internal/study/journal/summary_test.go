@@ -26,7 +26,7 @@ func releasedFields() map[string]string {
 }
 
 func TestTheSummaryKeepsItsReleasedFields(t *testing.T) {
-	r := good()
+	r := passingRun()
 	r.Failures = []Failure{{Step: "a step", Reason: "a reason"}}
 	r.Parameters[0].Checks[0].Values = []float64{100}
 	text, err := Summary(r)

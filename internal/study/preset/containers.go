@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// overheadContainers is large enough to average out the noise of the agent's heap, and small enough that shared
-// libraries still contribute to the figure per container.
+// overheadContainers is large enough to average out the heap noise of the agent (Sauh's per-node daemon), and small
+// enough that shared libraries still contribute to the figure per container.
 const overheadContainers = 5
 
 func containerBenchmarks(runs int) []result.Spec {

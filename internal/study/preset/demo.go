@@ -141,8 +141,9 @@ func addFenceReason(r *journal.Run, logDirs []string) {
 	f.FenceReason = cmp.Or(f.FenceReason, fenceReason(f.Node, logs))
 }
 
-// fenceReason returns the reason for the last attempt to fence node in the agents' logs, "" if there was none. The
-// HA manager's log is the only record of it: the store keeps that a node is fenced, but not why.
+// fenceReason returns the reason for the last attempt to fence node in the logs of the agents (Sauh's per-node
+// daemons), "" if there was none. The HA manager's log is the only record of it: etcd stores that a node is fenced, but
+// not why.
 func fenceReason(node string, logs []string) string {
 	entry := regexp.MustCompile(`(?m)^time=(\S+) level=\S+ msg=("(?:[^"\\]|\\.)*")`)
 	var reason string

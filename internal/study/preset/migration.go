@@ -17,8 +17,8 @@ import (
 const (
 	benchMemoryMiB = 512
 	longMigrations = 100
-	// After warmupMigrations migrations, the agents' memory must not grow by more than the factor maxMemoryGrowth,
-	// which allows for noise.
+	// After warmupMigrations migrations, the memory of the agents (Sauh's per-node daemons) must not grow by more than
+	// the factor maxMemoryGrowth, which allows for noise.
 	warmupMigrations = 20
 	maxMemoryGrowth  = 1.1
 	drainGuests      = 10

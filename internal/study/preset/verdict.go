@@ -25,7 +25,7 @@ const (
 	leaseStartReference    = 14 * time.Second
 	bmcStartReference      = 4 * time.Second // the target of the row power-off in docs/reference/performance.md
 	responseReference      = 20 * time.Second
-	leaderExtra            = 2 * time.Second // added if the failed node was both HA manager and store leader
+	leaderExtra            = 2 * time.Second // added if the failed node was both HA manager and etcd leader
 )
 
 // judge derives the verdicts from the measurements. A target that was not measured is not met.
@@ -256,8 +256,8 @@ func judgeData(r *journal.Run) journal.Parameter {
 		ledger.Measured, ledger, blocks)
 }
 
-// checkIntegrity judges the integrity workload. It requires a completed check after the migration of the local disk,
-// and after each power cut.
+// checkIntegrity judges the integrity workload (verified parallel disk writes). It requires a completed check after the
+// migration of the local disk, and after each power cut.
 func checkIntegrity(checks []journal.IntegrityCheck) journal.Check {
 	c := journal.Check{Name: "scattered writes lost, and blocks corrupt", Target: "0"}
 	acknowledged, lost, corrupt, completed := 0, 0, 0, 0

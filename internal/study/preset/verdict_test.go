@@ -22,7 +22,7 @@ func pairs(sauh, bare []int) []journal.Migration {
 		}
 		if i < len(bare) {
 			p.Tuned = journal.MigrationResult{End: time.Second, LongestPingGap: milli(bare[i])}
-			// flatters Sauh
+			// a slow untuned baseline would make Sauh look better
 			p.Bare = journal.MigrationResult{End: time.Second, LongestPingGap: 3 * p.Tuned.LongestPingGap}
 		}
 		out = append(out, p)

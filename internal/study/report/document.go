@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// document is the report, independent of its format. All strings are plain text.
+// document is the report on a study, independent of its format. All strings are plain text.
 type document struct {
 	language
 	study    *result.Study

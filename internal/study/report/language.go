@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// language formats texts and numbers. Each text stands beside its translation, so neither can be missing.
+// language formats texts and numbers. Each English text is written next to its translation, so neither can be missing.
 type language struct{ indonesian bool }
 
 // CheckLanguage accepts the languages of the report, and "" for the default.

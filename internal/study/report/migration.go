@@ -49,7 +49,8 @@ func (d *document) migration(all []*result.Experiment) section {
 	return sec
 }
 
-// loadName also distinguishes the experiments of the baseline, which have the same workload.
+// loadName names an experiment's workload. It marks unencrypted migrations, because two experiments can
+// differ only in that.
 func (d *document) loadName(e *result.Experiment) string {
 	if e.Insecure {
 		return d.load(e) + d.t(", unencrypted", ", tanpa enkripsi")

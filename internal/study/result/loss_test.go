@@ -2,7 +2,8 @@ package result
 
 import "testing"
 
-// withIntegrity adds a migration (2) and a recovery (3) under the integrity workload.
+// withIntegrity adds a migration (index 2) and a recovery (index 3) under the integrity workload, the second of the two
+// write verification workloads.
 func withIntegrity() *Study {
 	s := passing()
 	s.BothWorkloads = true

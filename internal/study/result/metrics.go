@@ -222,7 +222,8 @@ func (e *Experiment) Typical(name string) (best *Trial) {
 	return best
 }
 
-// RestartDowntime describes the downtime of the containers' migrations, except those under the integrity workload.
+// RestartDowntime describes the downtime of the containers' migrations, except those under the integrity workload (see
+// [IntegrityWorkload]).
 func (s *Study) RestartDowntime() Stats {
 	return Observed(RestartDowntimeMS, s.Select(func(e *Experiment) bool { return e.Load != ParallelWrites })...)
 }

@@ -47,12 +47,12 @@ type Study struct {
 
 // Settings must stay the same when a study is resumed.
 type Settings struct {
-	// Cluster is the UUID of the user's cluster, and "" for the lab.
+	// Cluster is the UUID of the user's cluster, and "" for the lab (a test cluster on one machine).
 	Cluster string `json:"cluster,omitempty"`
 	Quick   bool   `json:"quick"`
 	// Runs replaces each experiment's own number of trials, unless it is 0.
 	Runs int `json:"runs,omitempty"`
-	// Image is the file name of the cloud image, and "" for the probe guest.
+	// Image is the file name of the cloud image, and "" for the probe guest (the built-in test guest).
 	Image     string `json:"image,omitempty"`
 	MemoryMiB int    `json:"memory_mib"`
 }
@@ -160,7 +160,7 @@ const (
 
 // Fence methods that are not a type in ha/fence.cfg.
 const (
-	// FenceLease means no fence device.
+	// FenceLease means no fence device: the cluster waits until the node's HA lease has expired.
 	FenceLease = "lease"
 	// FenceConfigured leaves the fence devices as they are.
 	FenceConfigured = "configured"
@@ -200,7 +200,7 @@ type Spec struct {
 
 	Fault   Fault  `json:"fault,omitempty"`
 	Fencing string `json:"fencing,omitempty"`
-	// Leader makes the failing node both HA manager and store leader.
+	// Leader makes the failing node both HA manager and etcd leader.
 	Leader bool `json:"leader,omitempty"`
 	// Seconds is the length of an availability experiment.
 	Seconds int `json:"seconds,omitempty"`

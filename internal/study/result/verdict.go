@@ -41,8 +41,8 @@ type Criterion struct {
 	Measured *float64 `json:"measured"`
 	N        int      `json:"n"`
 	Outcome  Outcome  `json:"outcome"`
-	// Workloads are the results of the write verification workloads, for the data loss criterion: first the ledger,
-	// then the integrity workload if the study has it.
+	// Workloads are the results of the write verification workloads, for the data loss criterion: first the ledger
+	// (sequential numbered records), then the integrity workload (parallel random writes) if the study has it.
 	Workloads []Evidence `json:"workloads,omitempty"`
 }
 

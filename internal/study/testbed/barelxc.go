@@ -46,7 +46,8 @@ func (l *Lab) prepareBare(ctx context.Context, node, disk, mac string) (start, s
 	return start, stop, nil
 }
 
-// pinNeighbor gives the probes a static ARP entry for a guest, until release is called.
+// pinNeighbor adds a static ARP entry for a guest in the namespace of the probes (the measuring clients), until release
+// is called.
 func (l *Lab) pinNeighbor(ctx context.Context, g *Guest) (release func(), err error) {
 	entry := []string{g.address.Addr().String(), "dev", string(lab.Mgmt), "lladdr", g.mac()}
 	err = l.run(ctx, lab.SupervisorName, append([]string{"ip", "neighbor", "replace"}, entry...)...)

@@ -23,11 +23,11 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// MigrateBaselineVM migrates the baseline VM with bare QMP commands; the target QEMU resumes the guest by itself. It
-// uses the same bandwidth, downtime limit, encryption and compression as Sauh. If prioritized is set, it also raises
-// the target's CPU priority during the switchover, as Sauh does. If the guest dirties memory too fast for the limit,
-// QEMU's auto-converge throttles it. The total time lasts from the start of the target's QEMU until the source's has
-// exited.
+// MigrateBaselineVM migrates the baseline VM, a copy of the guest that runs without Sauh, with bare QMP commands; the
+// target QEMU resumes the guest by itself. It uses the same bandwidth, downtime limit, encryption and compression as
+// Sauh. If prioritized is set, it also raises the target's CPU priority during the switchover, as Sauh does. If the
+// guest dirties memory too fast for the limit, QEMU's auto-converge throttles it. The total time lasts from the start
+// of the target's QEMU until the source's has exited.
 func (b *Testbed) MigrateBaselineVM(ctx context.Context, insecure, prioritized bool) (journal.MigrationResult, error) {
 	t := b.baseline
 	m := journal.MigrationResult{From: t.node, To: t.home, Begin: b.Now()}

@@ -41,7 +41,7 @@ type baselineVM struct {
 }
 
 // BaselineVM returns a responding VM with the same QEMU arguments as g, except for its ID and addresses. g must be a
-// probe guest on the lab's shared directory that has done no more work than the baseline VM.
+// probe guest (the built-in test guest) on the lab's shared directory that has done no more work than the baseline VM.
 func (b *Testbed) BaselineVM(ctx context.Context, g *Guest) (*Guest, error) {
 	if b.baseline != nil && b.baseline.original == g {
 		return b.baseline.Guest, nil

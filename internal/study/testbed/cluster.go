@@ -61,8 +61,8 @@ type Operator interface {
 	Confirm(question string) (bool, error)
 }
 
-// Cluster is a site that the study reaches only through the API and the BMCs. It never changes the cluster's storages
-// or fence devices.
+// Cluster is the user's own cluster, which the study reaches only through the API and the BMCs. It never changes the
+// cluster's storages or fence devices.
 type Cluster struct {
 	ClusterConfig
 	// UUID identifies the cluster.
@@ -170,7 +170,7 @@ func hostOf(
 	return "", nil
 }
 
-// chooseNodes picks the two nodes with the fewest running guests.
+// chooseNodes picks the two nodes with the fewest running guests: home, which gets the guest and the faults, and away.
 func (c *Cluster) chooseNodes(ctx context.Context) error {
 	guests, err := c.Login.Guests(ctx)
 	if err != nil {

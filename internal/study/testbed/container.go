@@ -83,7 +83,8 @@ func (c *Cluster) findLXC(ctx context.Context) error {
 	return nil
 }
 
-// checkContainers says why the cluster cannot run the probe container on a storage.
+// checkContainers returns an error if the cluster cannot run the probe container (the built-in test container) on a
+// storage.
 func (c *Cluster) checkContainers(name string) error {
 	i := slices.IndexFunc(c.volumes, func(v volume) bool { return v.Name == name })
 	switch {

@@ -66,8 +66,8 @@ func (b *Testbed) create(ctx context.Context, g *Guest) (err error) {
 	return err
 }
 
-// writeDisk writes the disk that holds the guest's address and its ledger (the records for write verification): a probe
-// image, or the seed for a cloud image.
+// writeDisk writes the disk that holds the guest's address and its ledger (the records for write verification): the
+// image of the built-in test guest, or the cloud-init seed for a cloud image.
 func (b *Testbed) writeDisk(ctx context.Context, g *Guest, path string) error {
 	config := image.Config{IP: g.address, Gateway: g.gateway, Hostname: "probe" + g.ID.String()}
 	if g.cloud {

@@ -23,7 +23,7 @@ const (
 	echoNice = -20
 )
 
-// echo is the echo probe of a guest, which runs for as long as the guest exists.
+// echo is the echo probe of a guest: a client that pings it over UDP for as long as the guest exists.
 type echo struct {
 	*prober
 	zero, interval time.Duration

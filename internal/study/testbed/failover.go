@@ -23,7 +23,8 @@ const (
 
 const cephFencing = pveconf.FenceCeph
 
-// SetFencing leaves the cluster with one fence method besides the lease, and waits until it is tested.
+// SetFencing leaves the cluster with one fence method besides waiting for the node's HA lease, and waits until it is
+// tested.
 func (b *Testbed) SetFencing(ctx context.Context, method string) error {
 	if method == b.fencing {
 		return nil
@@ -37,7 +38,7 @@ func (b *Testbed) SetFencing(ctx context.Context, method string) error {
 }
 
 // PrepareFault makes g HA-managed, migrates it to the node that is to fail, starts its write verification workloads,
-// moves the study's other guests away, and returns that node. In the lab, the node is both HA manager and store leader
+// moves the study's other guests away, and returns that node. In the lab, the node is both HA manager and etcd leader
 // if leader is set, and otherwise neither.
 func (b *Testbed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, error) {
 	if err := b.awaitHealthy(ctx, stepTimeout); err != nil {
@@ -158,7 +159,7 @@ func (b *Testbed) Failover(
 		return f, err
 	}
 	b.Recorder.setLocation(g, "", f.Fault)
-	if g.volume.Replicated { // new ledger records would overwrite the slots of lost ones, and hide the loss
+	if g.volume.Replicated { // new write verification records would overwrite the slots of lost ones, and hide the loss
 		err = g.StopLedger()
 	}
 	if err == nil && during != nil {

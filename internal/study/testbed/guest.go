@@ -19,17 +19,18 @@ type GuestSpec struct {
 	Slot      int
 	Storage   string
 	MemoryMiB int
-	// Probe selects the probe guest even if the study has a cloud image.
+	// Probe selects the probe guest (the built-in test guest) even if the study has a cloud image.
 	Probe bool
 	// Container selects the probe container.
 	Container bool
-	// Integrity adds a disk with existing data for the integrity workload, or in a container a file.
+	// Integrity adds a disk with existing data for the integrity workload (verified parallel writes), or in a container
+	// a file.
 	Integrity bool
 	// SlowEcho sends the guest fewer echo requests.
 	SlowEcho bool
 }
 
-// Guest is a running guest and its probes.
+// Guest is a running guest and its probes, the clients that measure it from outside.
 type Guest struct {
 	identity
 	ID         model.VMID

@@ -15,9 +15,9 @@ import (
 	"sauh.dev/sauh/internal/lab/provision"
 )
 
-// RunKSM makes a lab node believe that 4 % of its memory is available, so that its agent starts KSM, and returns the
-// bytes saved after three passes. It raises the scan rate, because the agent takes a minute for each pass. KSM is one
-// service of this machine's kernel, whose settings are restored.
+// RunKSM makes a lab node believe that 4 % of its memory is available, so that its agent (Sauh's per-node daemon)
+// starts KSM, and returns the bytes saved after three passes. It raises the scan rate, because the agent takes a minute
+// for each pass. KSM is one service of this machine's kernel, whose settings are restored.
 func (b *Testbed) RunKSM(ctx context.Context, node string) (saved int64, err error) {
 	restore, err := saveKSM()
 	if err != nil {

@@ -52,7 +52,8 @@ type Lab struct {
 	nodes map[string]labNode
 }
 
-// labNode reaches a node's agent through the node's init process, whose PID changes with each boot.
+// labNode reaches a node's agent (Sauh's per-node daemon) through the node's init process, whose PID changes with each
+// boot.
 type labNode struct {
 	pid    int
 	client *client.Client
@@ -385,7 +386,7 @@ func (l *Lab) identity(slot int) identity {
 	}
 }
 
-// guestNodes prefers nodes that are neither store leader nor HA manager.
+// guestNodes prefers nodes that are neither etcd leader nor HA manager.
 func (l *Lab) guestNodes(st api.ClusterStatus) (home, away string) {
 	nodes := l.testbed.Nodes()
 	rank := func(n string) int { return slices.Index([]string{st.Manager, st.Leader}, n) }

@@ -123,7 +123,7 @@ func (l *Lab) repair(ctx context.Context) error {
 	return err
 }
 
-// qemuProcess is a VM's QEMU or a container's storage daemon, as the kernel sees it.
+// qemuProcess is a VM's QEMU or a container's qemu-storage-daemon, as the kernel sees it.
 type qemuProcess struct {
 	node     string
 	started  time.Duration
@@ -179,8 +179,9 @@ func (l *Lab) restarted(_ context.Context, g *Guest, _ string, since time.Durati
 	return "", 0, false
 }
 
-// colocateRoles returns a node that is both HA manager and store leader. Until there is one, it restarts the leader's
-// agent, which hands the leadership to one of the other two nodes. Each restart counts as a fault.
+// colocateRoles returns a node that is both HA manager and etcd leader. Until there is one, it restarts the leader's
+// agent (Sauh's per-node daemon), which hands the leadership to one of the other two nodes. Each restart counts as a
+// fault.
 func (l *Lab) colocateRoles(ctx context.Context) (string, error) {
 	const attempts = 10
 	for range attempts {

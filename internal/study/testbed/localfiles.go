@@ -21,7 +21,7 @@ const (
 	// hookLog gets a line for each call of the hook script, on the node where it runs. It is outside the storage,
 	// whose directory a node creates only at its first use.
 	hookLog = "/var/lib/everyday-hook.log"
-	// firstLocalFilesID is above the IDs of the probe guests and their clones.
+	// firstLocalFilesID is above the IDs of the study's other guests and their clones.
 	firstLocalFilesID = 900
 )
 

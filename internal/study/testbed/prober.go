@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/lab/probe"
 )
 
-// prober is a running `sauh lab probe` and the file that logs its output.
+// prober is a running `sauh lab probe`, a client that measures a guest from outside, and the file that logs its output.
 type prober struct {
 	cmd     *exec.Cmd
 	path    string

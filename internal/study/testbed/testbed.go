@@ -1,4 +1,5 @@
-// Package testbed gives experiments a cluster, guests, probes and faults, in the lab or on the user's own hardware.
+// Package testbed gives experiments a cluster, guests, probes (clients that measure a guest from outside) and faults,
+// either in the lab (a test cluster in namespaces on this machine) or on the user's own hardware.
 //
 // It knows no experiment and judges nothing. It measures from outside: it uses the public API, and prefers the probes
 // where both could provide a value. All times count from the start of the [Recorder].
@@ -27,7 +28,7 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// The timeouts only guard against hangs.
+// The timeouts only end hangs.
 const (
 	requestTimeout = 30 * time.Second
 	// stepTimeout is for steps that take seconds, or a minute on a busy machine without KVM.

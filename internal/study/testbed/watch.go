@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/study/result"
 )
 
-// quorumTimeout is the duration of a lease: the cluster itself gives up on a node that is unresponsive for that long.
-// A shorter one would count a busy machine as a loss of quorum.
+// quorumTimeout is the duration of a node's HA lease: the cluster itself gives up on a node that is unresponsive for
+// that long. A shorter one would count a busy machine as a loss of quorum.
 const quorumTimeout = 10 * time.Second
 
 // pollQuorum asks every node that has power, once per second.

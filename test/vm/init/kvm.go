@@ -98,7 +98,7 @@ func reportGroup() error {
 	return errors.Join(err, monitorErr)
 }
 
-// freezeAndFence freezes and thaws the guest, and then fences the node.
+// freezeAndFence has the guard (the node's self-fencing daemon) freeze and thaw the guest, and then fences the node.
 func freezeAndFence(ctx context.Context, c *guard.Client, renewing *atomic.Bool) error {
 	if err := errors.Join(reportGroup(), freezeAndThaw(ctx, c, renewing)); err != nil {
 		return err

@@ -1,5 +1,6 @@
-// Command init is PID 1 of the VMs that test/vm boots. It starts the guard, acts as the agent, and reports its
-// observations on the serial port. It does nothing outside a VM.
+// Command init is PID 1 of the VMs that test/vm boots. It starts the guard, the self-fencing daemon that holds the
+// watchdog and freezes guests when the node's lease expires. It then plays the agent, the per-node daemon that renews
+// that lease, and reports its observations on the serial port. It does nothing outside a VM.
 package main
 
 import (
@@ -194,7 +195,7 @@ func await(ctx context.Context, c *guard.Client, ok func(guard.Status) bool) (gu
 	return st, fmt.Errorf("the guard did not reach the expected state: %+v, %w", st, err)
 }
 
-// startGuest starts the counter in a protected group.
+// startGuest starts the counter in a cgroup that is registered with the guard.
 func startGuest(ctx context.Context, c *guard.Client, scenario string) error {
 	role, onDeadline := "count", lease.FreezeGroup
 	switch scenario {

@@ -25,7 +25,7 @@ import (
 )
 
 func TestChangesOfAnotherNodeAreVisibleAtOnce(t *testing.T) {
-	export := fresh(t)
+	export := newExport(t)
 	one, two := open(t, export, ""), open(t, export, secondClient)
 	count := func(want int) {
 		t.Helper()
@@ -57,7 +57,7 @@ func allocate(t *testing.T, d storage.Driver, size int64) (volid string) {
 }
 
 func TestConcurrentMountsMountOnce(t *testing.T) {
-	path, export := filepath.Join(t.TempDir(), "mnt"), fresh(t)
+	path, export := filepath.Join(t.TempDir(), "mnt"), newExport(t)
 	defer unmount(t, path)
 	var wg sync.WaitGroup
 	for range 10 {
@@ -110,7 +110,7 @@ func page(t *testing.T) []byte {
 func TestUnresponsiveServerBlocksNoCallerAndLosesNoWrite(t *testing.T) {
 	const silence = 4 * time.Second
 	l := newProxy(t)
-	d := open(t, fresh(t), "port="+l.port)
+	d := open(t, newExport(t), "port="+l.port)
 	disk := image(t, d, allocate(t, d, units.MiB))
 	l.blocked.Lock()
 	cut := time.Now()
@@ -184,7 +184,7 @@ func takeLock(disk *os.File) error {
 // This is what prevents two writers: once a node has the image's lock, the server rejects writes from the previous
 // holder.
 func TestLockTakeoverStopsThePreviousWriter(t *testing.T) {
-	l, export := newProxy(t), fresh(t)
+	l, export := newProxy(t), newExport(t)
 	first, second := open(t, export, "port="+l.port), open(t, export, secondClient)
 	id := allocate(t, first, units.MiB)
 	mine, theirs := image(t, first, id), image(t, second, id)
@@ -242,7 +242,7 @@ func TestAnExportThatIsMadeReadOnlyStopsAWriter(t *testing.T) {
 }
 
 func TestMountFailuresAreReported(t *testing.T) {
-	here := fresh(t)
+	here := newExport(t)
 	err := errors.Join(os.MkdirAll(exported+"/squashed/closed/nas", 0o700),
 		export(exported+"/squashed", squashed, usual|rootSquash))
 	if err != nil {

@@ -20,7 +20,7 @@ func must(t *testing.T, err error) {
 
 func TestGuestStallsDuringServerOutageAndLosesNothing(t *testing.T) {
 	l := newProxy(t)
-	d := open(t, fresh(t), "port="+l.port)
+	d := open(t, newExport(t), "port="+l.port)
 	v, err := d.Import(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw}, nested.Image(t))
 	must(t, err)
 	disk, _, err := d.File(t.Context(), v.ID)

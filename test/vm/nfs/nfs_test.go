@@ -35,8 +35,8 @@ func unmount(t *testing.T, path string) {
 	}
 }
 
-// fresh returns an empty directory on the server.
-func fresh(t *testing.T) (export string) {
+// newExport returns an empty directory on the server.
+func newExport(t *testing.T) (export string) {
 	t.Helper()
 	dir, err := os.MkdirTemp(exported, "nas-")
 	if err != nil {
@@ -64,7 +64,7 @@ const secondClient = "vers=4.1"
 func TestNFSPassesTheSuite(t *testing.T) {
 	storagetest.Run(t, storagetest.Setup{
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
-			export := fresh(t)
+			export := newExport(t)
 			first := open(t, export, "")
 			return first, onNode2{open(t, export, secondClient), first}
 		},

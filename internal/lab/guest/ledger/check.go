@@ -35,7 +35,8 @@ type Report struct {
 // OK reports whether the ledger is one unbroken chain.
 func (r Report) OK() bool { return len(r.Problems) == 0 }
 
-// Checker checks the slots of a ledger in order, starting with the first. The zero value is ready to use.
+// Checker checks the slots of a ledger, the log of numbered write verification records, in order from the first. The
+// zero value is ready to use.
 //
 // An empty or corrupt slot counts only when a valid record follows it: a torn write at the very end was never
 // acknowledged.

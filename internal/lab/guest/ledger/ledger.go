@@ -1,6 +1,6 @@
-// Package ledger implements the probe guest's ledger, a log for write verification: numbered, checksummed records of
-// one sector each, appended to a region of the guest's disk. Its check detects lost, altered and overwritten records
-// from the disk contents only.
+// Package ledger implements a log for write verification in the probe guest (the lab's test guest): numbered,
+// checksummed records of one sector each, appended to a region of the guest's disk. Its check detects lost, altered and
+// overwritten records from the disk contents only.
 //
 // The package has the format, the writer and the check. The TCP service is in package guest, and the client, which
 // keeps its own history, is in package probe. The same check runs on both sides, so a client need not trust the guest.

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Device is the region that holds the ledger. WriteAt returns only when the
+// Device is the disk region that holds the ledger, the log of write verification records. WriteAt returns only when the
 // bytes are on stable storage: the guest opens its partition with O_DIRECT and O_DSYNC.
 type Device interface {
 	io.ReaderAt

@@ -14,7 +14,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The snapshots that a set-aside disk needs can be deleted by hand only together with that disk.
+// A failover to a replica sets the old node's diverged disk aside. The snapshots that such a disk needs can be deleted
+// manually only together with the disk.
 func TestOperationsThatASetAsideDiskBlocksNameIt(t *testing.T) {
 	s := newSoak(t, testutil.Seed(t), []string{"zfs"})
 	g := s.guests[0]
