@@ -173,7 +173,8 @@ func TestAMemberThatWasOffAcceptsNodesThatJoinedOrRenewedMeanwhile(t *testing.T)
 	if !inOwnNamespaces(t) {
 		return
 	}
-	n1, n2, n3, n4, n5 := newLoopbackNode(t, 1), newLoopbackNode(t, 2), newLoopbackNode(t, 3), newLoopbackNode(t, 4), newLoopbackNode(t, 5)
+	n1, n2, n3, n4, n5 := newLoopbackNode(t, 1), newLoopbackNode(t, 2), newLoopbackNode(t, 3), newLoopbackNode(t, 4),
+		newLoopbackNode(t, 5)
 	n1.create()
 	for _, n := range []*loopbackNode{n2, n3, n4} {
 		n.join(n1)
@@ -198,7 +199,9 @@ func TestAMemberThatWasOffAcceptsNodesThatJoinedOrRenewedMeanwhile(t *testing.T)
 	for name, c := range clients {
 		testutil.Eventually(t, "n2 accepts "+name, func() bool { return n2.countAcceptingPorts(c) == 2 })
 	}
-	if n2.countAcceptingPorts(clientWith(certs.Client(testutil.Value(ca.Issue("n5", nil, time.Now()))(t), ca.Cert, nil))) != 0 {
+	if n2.countAcceptingPorts(
+		clientWith(certs.Client(testutil.Value(ca.Issue("n5", nil, time.Now()))(t), ca.Cert, nil)),
+	) != 0 {
 		t.Error("an out-of-date member accepts a certificate that no member endorsed")
 	}
 	n4.start()

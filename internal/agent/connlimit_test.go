@@ -120,7 +120,7 @@ func TestCustomCertificateIsServedForItsName(t *testing.T) {
 	p := testutil.Value(ca.Issue("cloud.example.org", nil, time.Now()))(t)
 	out := hostinfo.Settings{Paths: n.Agent.Opts.Paths, Own: n.Member.CustomCert}
 	testutil.Must(t,
-		out.SetOwnCertificate(string(certs.EncodeCert(p.Cert)), string(testutil.Value(certs.EncodeKey(p.Key))(t))))
+		out.SetCustomCertificate(string(certs.EncodeCert(p.Cert)), string(testutil.Value(certs.EncodeKey(p.Key))(t))))
 	for name, want := range map[string]string{"cloud.example.org": "cloud.example.org", "n1": "n1", "": "n1"} {
 		c := secure.Clone()
 		c.ServerName = name
@@ -130,6 +130,6 @@ func TestCustomCertificateIsServedForItsName(t *testing.T) {
 		}
 		conn.Close()
 	}
-	testutil.WantError(t, out.SetOwnCertificate("nonsense", ""), model.ErrInvalid,
+	testutil.WantError(t, out.SetCustomCertificate("nonsense", ""), model.ErrInvalid,
 		"certificates: certificate does not match: tls: failed to find any PEM data in certificate input")
 }

@@ -152,7 +152,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		n.Issues = append(n.Issues, core.Issue{Code: core.VersionsDiffer, Text: err.Error()})
 	}
 	n.Issues = append(n.Issues, m.leftVolumeIssues()...)
-	n.Rivals, n.DiskFaults = m.Generation.Rivals(), m.DiskFaults.Findings()
+	n.OtherGenerationNodes, n.DiskFaults = m.Generation.NodesInOtherGenerations(), m.DiskFaults.Findings()
 	if failed := m.Health.Current().Networks; len(failed) > 0 {
 		n.NoUplink = failed[0].Name + ": " + failed[0].Reason
 	}

@@ -57,7 +57,7 @@ func TestDoctorReportsHAProtectionAndVolumesLeftOnOtherNodes(t *testing.T) {
 	}
 	n.Put(state.HAResourcesKey, "vm: 200\n\nvm: 201\n")
 	n.Put(model.HAStatusPrefix+"vm:200", `{"state":"error","node":"n1","reason":"boom"}`)
-	n.Put(model.LeftKey(202, "n2"), `{"unused0":"loc:202/vm-202-disk-0.raw"}`)
+	n.Put(model.LeftBehindKey(202, "n2"), `{"unused0":"loc:202/vm-202-disk-0.raw"}`)
 	got := map[core.Code]string{}
 	for _, f := range testutil.Value(server.Examine(t.Context(), n.Member.Backend))(t).Findings {
 		got[f.Code] = f.Reason

@@ -237,7 +237,7 @@ func TestAGuestHasOneOperationAtATime(t *testing.T) {
 	}
 }
 
-func TestATaskHoldsTheGuestsLockUntilItsEnd(t *testing.T) {
+func TestTaskHoldsGuestLockUntilItFinishes(t *testing.T) {
 	n := agenttest.NewNode(t)
 	end := make(chan struct{})
 	upid, err := n.Member.Power.Tasks.Start(t.Context(), "qmstart", 100, "start", func(

@@ -28,7 +28,7 @@ func (m *Member) ReleaseLocalhost() error { return m.servers[len(m.servers)-1].C
 
 func (a *Agent) Run(ctx context.Context) error { return a.run(ctx) }
 
-func (a *Agent) Joining() *sync.Mutex { return &a.membershipMu }
+func (a *Agent) MembershipMutex() *sync.Mutex { return &a.membershipMu }
 
 func (a *Agent) Member() (*Member, error) { return a.member() }
 

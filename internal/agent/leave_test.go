@@ -40,8 +40,8 @@ func newMemberOfTwo(t *testing.T) *agenttest.Node {
 func awaitLeft(n *agenttest.Node) {
 	n.T.Helper()
 	testutil.Eventually(n.T, "the node has left the cluster", func() bool { return n.Agent.Current.Load() == nil })
-	n.Agent.Joining().Lock() // waits until the leave has deleted the node's files
-	defer n.Agent.Joining().Unlock()
+	n.Agent.MembershipMutex().Lock() // waits until the leave has deleted the node's files
+	defer n.Agent.MembershipMutex().Unlock()
 	n.Closed = true
 	d := n.Dump()
 	for _, key := range []string{model.NodePrefix + "n1", model.LivePrefix + "n1"} {
@@ -282,7 +282,7 @@ func TestAVoterThatTheQuorumDependsOnIsNotRemoved(t *testing.T) {
 	testutil.Must(t, n.Agent.Remove(t.Context(), "n2"))
 }
 
-func TestTheStatusCountsAVoterWhoseRecordIsGone(t *testing.T) {
+func TestStatusCountsVoterWithoutNodeRecord(t *testing.T) {
 	n, _ := newMemberOfThree(t)
 	n.Put(model.LivePrefix+"n1", `{"boot_id":"b","epoch":1}`)
 	n.Delete(model.NodePrefix + "n2")
@@ -292,7 +292,7 @@ func TestTheStatusCountsAVoterWhoseRecordIsGone(t *testing.T) {
 	}
 }
 
-func TestALeaveThatCannotFinishSaysThatTheNodeMustKeepRunning(t *testing.T) {
+func TestStalledLeaveReportsThatNodeMustKeepRunning(t *testing.T) {
 	n, up := newMemberOfThree(t)
 	up.Store(true)
 	n.Store.FailRemove(store.ErrNoQuorum)

@@ -46,7 +46,7 @@ func TestAGuestFailsOverFromAnOnlineNodeThatLacksItsDisk(t *testing.T) {
 	}
 }
 
-func TestANodeWithAnOldSnapshotRecommendsARecoveryThatWorks(t *testing.T) {
+func TestNodeWithOldSnapshotRecommendsWorkingRecoveryCommand(t *testing.T) {
 	if !inOwnNamespaces(t) {
 		return
 	}
@@ -113,7 +113,7 @@ func TestNodeLeavesOldClusterAfterRestoreAndMustRejoin(t *testing.T) {
 		t.Errorf("after a restore at %s: %s", started, text)
 	}
 	n2.join(n1)
-	if others := testutil.Value(n1.agent.Member())(t).Generation.Rivals(); len(others) > 0 {
+	if others := testutil.Value(n1.agent.Member())(t).Generation.NodesInOtherGenerations(); len(others) > 0 {
 		t.Errorf("%v count as members of another generation", others)
 	}
 	if err := n2.CreateCluster(ctx, api.CreateClusterRequest{Name: "two"}); err == nil ||

@@ -19,7 +19,7 @@ import (
 func TestLeaderDeletesStoreKeysOfFormerNodes(t *testing.T) {
 	n := agenttest.NewNode(t)
 	putState := func(node string) {
-		for _, key := range append(model.NodeStateKeys(node), model.LeftKey(100, node)) {
+		for _, key := range append(model.NodeStateKeys(node), model.LeftBehindKey(100, node)) {
 			n.Put(key, "null")
 		}
 	}

@@ -281,7 +281,9 @@ func (l *clusterLayer) wireClusterAddress(up *Member, a *Agent, timings lease.Pa
 
 // usersStore returns the store for components that change users or pools. It adds session revocations and quota checks
 // to their transactions.
-func (l *clusterLayer) usersStore() store.Store { return l.Sessions.Guard(l.Quotas.MembersStore()) }
+func (l *clusterLayer) usersStore() store.Store {
+	return l.Sessions.WithRevocations(l.Quotas.MembersStore())
+}
 
 func (l *clusterLayer) replicaReceiver() snapsync.Receiver {
 	return snapsync.Receiver{Storages: l.Storages.ReplicaStorages}

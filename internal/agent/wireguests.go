@@ -245,13 +245,13 @@ func (l *runtimeLayer) wireGuestChanges(up *Member, a *Agent) {
 func (l *runtimeLayer) wireProvisioner(up *Member) {
 	l.Provisioner = provision.NewProvisioner(provision.ProvisionerDeps{
 		Quorate: l.Store.Quorate, Files: l.Guests, Tasks: l.Tasks, Creator: l.Creator, Starter: l.Starter,
-		Unprotect: up.HAFiles.Resources.HARemove, RemoveReplication: up.Replication.BeforeDestroy,
+		RemoveHAResource: up.HAFiles.Resources.HARemove, RemoveReplication: up.Replication.BeforeDestroy,
 		Arbiters:   l.Arbiters,
 		References: func(id model.VMID) ([]api.GuestReference, error) { return up.References.References(id) },
 		RemoveFromBackupJobs: func(ctx context.Context, id model.VMID) error {
 			return up.BackupJobs.RemoveGuest(ctx, id)
 		},
-		Forget: l.Metrics.Forget, Protect: up.HAFiles.Resources.HAAdd,
+		Forget: l.Metrics.Forget, AddHAResource: up.HAFiles.Resources.HAAdd,
 	})
 }
 

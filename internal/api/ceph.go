@@ -70,7 +70,7 @@ type CephMaintenance interface {
 	ScrubCephOSD(ctx context.Context, id int, deep bool) error
 	// CephUnsafeReason returns Ceph's reason not to stop or destroy a daemon, or "" if it is safe; see
 	// [ceph.CheckSafety].
-	CephObjection(ctx context.Context, action, kind, id string) (string, error)
+	CephUnsafeReason(ctx context.Context, action, kind, id string) (string, error)
 	// CephCrushMap returns the decompiled CRUSH map.
 	CephCrushMap(ctx context.Context) (string, error)
 	// CephLog returns a part of the cluster log. A node without a running monitor has only the latest entries.

@@ -42,15 +42,15 @@ func (e *GuestBusyError) Error() string {
 func (e *GuestBusyError) Unwrap() error { return model.ErrBusy }
 
 // PartlyAppliedError is the failure of a request that has already changed something, and must therefore not be retried.
-type AppliedError struct{ error }
+type PartlyAppliedError struct{ error }
 
 // Unwrap returns the cause.
-func (e AppliedError) Unwrap() error { return e.error }
+func (e PartlyAppliedError) Unwrap() error { return e.error }
 
 // PartlyApplied marks an error as a [PartlyAppliedError]. It returns nil for nil.
-func Applied(err error) error {
+func PartlyApplied(err error) error {
 	if err == nil {
 		return nil
 	}
-	return AppliedError{err}
+	return PartlyAppliedError{err}
 }

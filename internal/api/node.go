@@ -113,10 +113,10 @@ type HostSettings interface {
 	// Certificate returns the certificate that the node serves on port 8006. CustomCertificate returns the custom
 	// certificate, which is served to clients that request one of its names, or nil.
 	Certificate() (*x509.Certificate, error)
-	OwnCertificate() *x509.Certificate
+	CustomCertificate() *x509.Certificate
 	// SetCustomCertificate takes a PEM chain and key. An empty key keeps the current one.
-	SetOwnCertificate(chain, key string) error
-	RemoveOwnCertificate() error
+	SetCustomCertificate(chain, key string) error
+	RemoveCustomCertificate() error
 }
 
 // BlockDevice is a disk of a node, or a partition of one.

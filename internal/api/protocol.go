@@ -20,8 +20,8 @@ type CoveredMethod struct {
 // The Proxmox VE version whose API this server implements. Clients select features by it, so Sauh's own version is
 // reported separately.
 const (
-	LevelRelease = "9.2"
-	LevelVersion = "9.2.0"
+	PVERelease = "9.2"
+	PVEVersion = "9.2.0"
 )
 
 // Prefix starts every API path.

@@ -81,7 +81,8 @@ const (
 	Tar Packing = ".tar.zst"
 )
 
-// MaxEntries is the size of the largest directory that a Browser lists. The agent (Sauh's per-node service) holds a listing in memory.
+// MaxEntries is the size of the largest directory that a Browser lists. The agent (Sauh's per-node service) holds a
+// listing in memory.
 const MaxEntries = 100_000
 
 // TooManyEntries is the error for a directory that has more than MaxEntries.

@@ -83,7 +83,7 @@ func TestCephErrorsAreExplained(t *testing.T) {
 	}
 }
 
-func TestAnUpgradeReplacesTheReleasedTimeoutsUnlessAnAdministratorHasChosenOthers(t *testing.T) {
+func TestUpgradeReplacesOldTimeoutsUnlessCustomized(t *testing.T) {
 	const released = "[global]\nosd_mon_report_interval = 1\nmon_client_ping_timeout = 3\nobjecter_timeout = 3\n"
 	upgraded := Upgrade([]byte(released + "# bluestore_deferred_batch_ops = 8\n"))
 	for _, name := range []string{

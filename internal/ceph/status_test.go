@@ -6,7 +6,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestAStatusIsReadAndAClusterWithoutAManagerIsNotReady(t *testing.T) {
+func TestParsedStatusIsNotReadyWithoutManager(t *testing.T) {
 	const output = `{"health":{"status":"HEALTH_WARN","checks":{"OSD_DOWN":{"summary":{"message":"1 osds down"}},"OSD_NEARFULL":{"summary":{"message":"1 nearfull osd(s)"}}}},"quorum_names":["n1","n2"],
 		"osdmap":{"num_osds":3,"num_up_osds":2},"pgmap":{"pgs_by_state":[{"state_name":"active+clean","count":10},{"state_name":"active+undersized","count":3},
 		{"state_name":"active+recovery_unfound+degraded","count":1},{"state_name":"undersized+degraded+peered","count":2}],"num_pgs":16},"mgrmap":{"available":true}}`

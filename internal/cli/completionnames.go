@@ -57,7 +57,9 @@ func argumentLister(path, name string) lister {
 	case "realm set NAME", "realm remove NAME", "realm sync NAME":
 		return realmNames()
 	case "realm job set ID", "realm job remove ID":
-		return listerFor((*client.Client).SyncJobs, func(j api.RealmSyncJob) string { return withDescription(j.ID, j.Realm) })
+		return listerFor((*client.Client).SyncJobs, func(j api.RealmSyncJob) string {
+			return withDescription(j.ID, j.Realm)
+		})
 	case "role set NAME", "role remove NAME":
 		return roleNames()
 	case "pool list NAME", "pool add NAME", "pool take NAME", "pool remove NAME":
@@ -149,7 +151,9 @@ func templateNames(ctx context.Context, c *client.Client, args []string, word st
 }
 
 func networkNames() lister {
-	return listerFor((*client.Client).Networks, func(n api.GuestNetwork) string { return withDescription(n.Name, n.Subnet) })
+	return listerFor((*client.Client).Networks, func(n api.GuestNetwork) string {
+		return withDescription(n.Name, n.Subnet)
+	})
 }
 
 // nodeNames reads only the store (the cluster's etcd), because querying offline nodes would be slow.

@@ -23,7 +23,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 )
 
-func TestOnATerminalALoginAsksWhetherTheCertificateIsRight(t *testing.T) {
+func TestLoginOnTerminalAsksToConfirmFingerprint(t *testing.T) {
 	srv := httptest.NewUnstartedServer(server.New(demotest.New(t).Backend, server.Options{}))
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()

@@ -33,7 +33,8 @@ func (p *planner) containers(ctx context.Context) error {
 		p.run("systemctl", "stop", "lxc-net")
 	}
 	if !p.exists("/dev/loop-control") || !p.exists("/dev/fuse") {
-		p.runOptional("containers cannot start without the kernel modules loop and fuse", "modprobe", "-a", "loop", "fuse")
+		p.runOptional("containers cannot start without the kernel modules loop and fuse", "modprobe", "-a", "loop",
+			"fuse")
 	}
 	missing := p.missingContainerPackages()
 	switch {

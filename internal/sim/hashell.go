@@ -213,7 +213,7 @@ func (a *agent) recoverGuest(act ha.Recover, done func(int64, error)) {
 			ops = ops[1:]
 		}
 		if a.s.mut == mutMoveWritesMore {
-			ops = append(ops, op{model.LeftPrefix + act.VMID.String() + "/" + act.From, "unused0"})
+			ops = append(ops, op{model.LeftBehindPrefix + act.VMID.String() + "/" + act.From, "unused0"})
 		}
 		ops = append(ops, op{model.ProtectedPrefix + act.VMID.String(), model.Protected{Node: act.To}})
 		a.transact(act.Compares(), done, ops...)

@@ -327,7 +327,7 @@ func TestResultEncodesAsJSON(t *testing.T) {
 	}
 }
 
-func BenchmarkLife(b *testing.B) {
+func BenchmarkRun(b *testing.B) {
 	seed := uint64(0)
 	for b.Loop() {
 		Run(Options{Seed: seed})

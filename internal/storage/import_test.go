@@ -92,7 +92,7 @@ func TestConvertCannotReadUnexpectedBackingFile(t *testing.T) {
 	}
 }
 
-func TestNotRunDistinguishesStartFailures(t *testing.T) {
+func TestFailedToStartDistinguishesStartFailures(t *testing.T) {
 	for script, want := range map[string]bool{"exit 0": false, "exit 1": false, "exit 127": true, "kill -9 $$": false} {
 		if err := storage.Run(t.Context(), nil, nil, "sh", "-c", script); storage.FailedToStart(err) != want {
 			t.Errorf("%s: %v", script, err)

@@ -120,7 +120,8 @@ func run(
 	var stderr bytes.Buffer
 	cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = "/", in, out, &stderr
 	cmd.Env = append(cmd.Environ(), "LC_ALL=C") // errors are classified by their text
-	// In its own session, a long copy gets the scheduling weight of a guest, not the Sauh node agent's (see sys.SetSessionNice).
+	// In its own session, a long copy gets the scheduling weight of a guest, not the Sauh node agent's (see
+	// sys.SetSessionNice).
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: user}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = drainTimeout

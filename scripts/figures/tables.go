@@ -259,8 +259,10 @@ func (r *results) files() table {
 		r.figureRow("Time per write with eight writers", "files/from one write to the next, 8 writers"),
 		r.figureRow("Visible on another node, 99th percentile", "files/visible on another node after that, p99"),
 		r.figureRow("Open, read and close, median", "files/read, p50"),
-		r.figureRow("The same on a file system that does nothing", "files/a read of a file system that does nothing, p50"),
-		r.figureRow("Longest time to refuse a write without quorum", "files/the longest write until there is no quorum"))
+		r.figureRow("The same on a file system that does nothing",
+			"files/a read of a file system that does nothing, p50"),
+		r.figureRow("Longest time to refuse a write without quorum",
+			"files/the longest write until there is no quorum"))
 }
 
 func (r *results) store() table {
@@ -294,7 +296,8 @@ func (r *results) size() table {
 	}
 	return list("Measurement",
 		r.figureRow("CPU of an idle agent and guard with 20 halted guests, three nodes", "idle/CPU"),
-		r.figureRow("CPU of an idle agent with 1,000 HA resources and their verdict, against the same guests without HA",
+		r.figureRow("CPU of an idle agent with 1,000 HA resources and their verdict, against the same guests "+
+			"without HA",
 			"verdict/CPU"),
 		r.figureRow("CPU of a non-voter, 32 nodes against 8", "size/growth of CPU"),
 		r.figureRow("Creating the last 300 of 3,000 guests, against the first", "creation/elapsed time"),

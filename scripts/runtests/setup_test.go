@@ -60,7 +60,8 @@ func TestSetupRefusesAGoWithAnotherChecksum(t *testing.T) {
 func TestSetupReplacesANodeJSThatIsTooOld(t *testing.T) {
 	mirror := httptest.NewServer(http.NotFoundHandler())
 	defer mirror.Close()
-	wantSetupFailure(t, "web", "node", "install Node.js 26", map[string]string{"node": "echo v24.21.0", "npm": "exit 1"},
+	wantSetupFailure(t, "web", "node", "install Node.js 26",
+		map[string]string{"node": "echo v24.21.0", "npm": "exit 1"},
 		"NODEJS_ORG_MIRROR="+mirror.URL)
 }
 

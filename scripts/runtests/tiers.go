@@ -194,7 +194,9 @@ func fullAreas(src source) []area {
 			}
 			return []step{s}
 		}
-		all = append(all, area{name: a.name, steps: stepsWithout(nil), stepsWithout: stepsWithout, onDemand: i >= len(labAreas())})
+		all = append(all, area{
+			name: a.name, steps: stepsWithout(nil), stepsWithout: stepsWithout, onDemand: i >= len(labAreas()),
+		})
 	}
 	return all
 }

@@ -16,7 +16,9 @@ import (
 )
 
 // awaitFailover waits until a guest has failed over to a replica and ok accepts the failover record.
-func (r *testLab) awaitFailover(node string, g *guest, within time.Duration, ok func(api.Failover) bool) (f api.Failover) {
+func (r *testLab) awaitFailover(
+	node string, g *guest, within time.Duration, ok func(api.Failover) bool,
+) (f api.Failover) {
 	r.t.Helper()
 	r.Eventually(fmt.Sprintf("guest %d fails over", g.id), within, func() error {
 		all, err := r.API(node).Failovers(r.ctx(waitTimeout))

@@ -65,7 +65,9 @@ func measureFileOperation(what, peer string) ([]time.Duration, error) {
 		return timeRepeated(1000, func() error { return put(measuredFile, text) })
 	case "rename":
 		const other = "/etc/sauh/cluster/.measured.tmp"
-		return timeRepeated(1000, func() error { return errors.Join(put(other, text), unix.Rename(other, measuredFile)) })
+		return timeRepeated(1000, func() error {
+			return errors.Join(put(other, text), unix.Rename(other, measuredFile))
+		})
 	case "read":
 		return timeRepeated(5000, func() error { _, err := get(measuredFile); return err })
 	case "floor":

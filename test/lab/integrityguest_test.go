@@ -208,7 +208,9 @@ func (s *integrityGuest) runWhileStopped(format string, args ...any) {
 
 func (s *integrityGuest) mustHaveContent(want integrity.Expectation, restarts int) {
 	s.r.t.Helper()
-	report := s.mustVerify("disk", func() (integrity.Report, error) { return s.data.Verify(s.r.ctx(waitTimeout), want) })
+	report := s.mustVerify("disk", func() (integrity.Report, error) {
+		return s.data.Verify(s.r.ctx(waitTimeout), want)
+	})
 	if report.Restarts != restarts {
 		s.r.t.Errorf("the guest restarted %d times, want %d", report.Restarts, restarts)
 	}

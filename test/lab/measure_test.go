@@ -79,7 +79,9 @@ func TestMeasureRecoveryByBMC(t *testing.T) {
 
 func TestMeasureRecoveryWithoutANodeFailure(t *testing.T) {
 	r := open(t)
-	r.recoversWithin(30*time.Second, "storage-hangs", func(r *testLab) time.Duration { return storageLost(r, openHangs) })
+	r.recoversWithin(30*time.Second, "storage-hangs", func(r *testLab) time.Duration {
+		return storageLost(r, openHangs)
+	})
 	r.recoversWithin(30*time.Second, "storage-fails", storageFails)
 	r.recovery("qemu-killed", len(r.names), qemuKilled).Within(2 * time.Second).Report(t)
 	r.recoversWithin(resumeLimit, "networks-gone", networkOutage(30*time.Second))

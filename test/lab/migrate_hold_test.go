@@ -89,7 +89,8 @@ func (g *guest) crawlAfterFirstPass(node string) (end func()) {
 				continue
 			}
 			if passes++; passes == 2 { // a failure shows as a migration without post-copy
-				_ = source.Execute(ctx, "migrate-set-parameters", map[string]int{"max-bandwidth": crawlBandwidth << 10}, nil)
+				_ = source.Execute(ctx, "migrate-set-parameters", map[string]int{"max-bandwidth": crawlBandwidth << 10},
+					nil)
 			}
 		}
 	})

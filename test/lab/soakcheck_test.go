@@ -141,7 +141,8 @@ func (s *soak) guestsRun() error {
 			return !populated
 		})
 		if row.Status != "running" || cmp.Or(row.QMPStatus, "running") != "running" || row.Frozen ||
-			!slices.Equal(on, []string{row.Node}) || g.hasHA() && (row.HAStatus != "started" || !g.registeredWithGuard(row.Node)) {
+			!slices.Equal(on, []string{row.Node}) ||
+			g.hasHA() && (row.HAStatus != "started" || !g.registeredWithGuard(row.Node)) {
 			return fmt.Errorf("%v is %s (%s) on %s, HA state %q, with processes on %v", g, row.Status, row.QMPStatus,
 				row.Node, row.HAStatus, on)
 		}

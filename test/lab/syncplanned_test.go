@@ -83,7 +83,9 @@ func TestPlannedOperationsKeepASynchronousReplicaInSync(t *testing.T) {
 	for _, row := range firstRows(1, syncQcow2, syncCTRaw) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
-			s.step("restart", func() { s.neverStale(func() { s.runWhileStopped("set 100 --set description=restarted") }) })
+			s.step("restart", func() {
+				s.neverStale(func() { s.runWhileStopped("set 100 --set description=restarted") })
+			})
 			s.step("start after a crash", func() {
 				s.neverStale(func() {
 					w := s.start(busyLoad)

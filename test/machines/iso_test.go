@@ -187,7 +187,8 @@ func (m *machine) awaitBanner() string {
 	m.run("sauh cluster status")
 	until(m.t, "the login prompt of "+m.name+" to name the cluster", func() error {
 		screen, err := m.screen()
-		return errorUnless(err == nil && strings.Contains(screen, " test") && !strings.Contains(screen, "setting up"), "%v: %s",
+		return errorUnless(err == nil && strings.Contains(screen, " test") && !strings.Contains(screen, "setting up"),
+			"%v: %s",
 			err, screen)
 	})
 	return m.awaitScreen("login", "login:")

@@ -119,7 +119,9 @@ func (m *machine) reboot() {
 	m.t.Helper()
 	before := len(m.eventTimes("RESET"))
 	m.run("systemd-run --on-active=1 --timer-property=AccuracySec=1s systemctl reboot")
-	until(m.t, m.name+" to reboot", func() error { return errorUnless(len(m.eventTimes("RESET")) > before, "it has not reset") })
+	until(m.t, m.name+" to reboot", func() error {
+		return errorUnless(len(m.eventTimes("RESET")) > before, "it has not reset")
+	})
 }
 
 // eventTimes returns when QEMU reported this event.
@@ -157,7 +159,8 @@ func (m *machine) try(script string) (string, error) {
 		var st qga.ExecStatus
 		if st, err = m.agent.ExecStatus(ctx, pid); err == nil && st.Exited {
 			out := strings.TrimSpace(string(st.Out))
-			return out, errorUnless(st.ExitCode == 0 && st.Signal == 0, "exit status %d\n%s\n%s", st.ExitCode, out, st.Err)
+			return out, errorUnless(st.ExitCode == 0 && st.Signal == 0, "exit status %d\n%s\n%s",
+				st.ExitCode, out, st.Err)
 		}
 	}
 	return "", err

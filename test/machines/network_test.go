@@ -102,7 +102,9 @@ sauh network apply`, clusterNIC, m.cluster(), vlanFlag)))
 	n1.run("sauh vm migrate 120 --to n2 --online")
 	wantSeparation()
 	// A reload must leave running guests in their VLANs, on both kinds of bridge.
-	forEach([]*machine{n1, n2}, func(m *machine) { m.run("sauh network set vmbr1 --comment guests; sauh network apply") })
+	forEach([]*machine{n1, n2}, func(m *machine) {
+		m.run("sauh network set vmbr1 --comment guests; sauh network apply")
+	})
 	wantSeparation()
 
 	// Without the management network, etcd depends only on the bonds.

@@ -125,7 +125,8 @@ func watchdogTimeout() time.Duration { return lease.GuardParams().Watchdog }
 
 // armedStatus returns the guard's expected watchdog status on a first boot.
 func armedStatus(identity, grade string) string {
-	return fmt.Sprintf("GUARD identity=%q grade=%s timeout=%d reset=false", identity, grade, int(watchdogTimeout().Seconds()))
+	return fmt.Sprintf("GUARD identity=%q grade=%s timeout=%d reset=false",
+		identity, grade, int(watchdogTimeout().Seconds()))
 }
 
 // checkResetDelay checks how long the VM ran after its guard was killed. The VM prints a line every 50 ms.

@@ -226,7 +226,8 @@ func (c *Client) RemovePool(ctx context.Context, name string) error {
 // ChangePool adds comma-separated guests and storages to a pool or, with remove, removes them. move allows taking a
 // guest from another pool.
 func (c *Client) ChangePool(ctx context.Context, name, guests, storages string, remove, move bool) error {
-	form := values("poolid", name, "vms", guests, "storage", storages, "delete", boolParam(remove), "allow-move", boolParam(move))
+	form := values("poolid", name, "vms", guests, "storage", storages, "delete", boolParam(remove), "allow-move",
+		boolParam(move))
 	return c.put(ctx, "/pools", form, nil)
 }
 

@@ -46,7 +46,8 @@ func (c *Client) CreateCephOSD(ctx context.Context, node, path string, size int6
 
 // DestroyCephOSD removes an OSD of a node; see api.Ceph.
 func (c *Client) DestroyCephOSD(ctx context.Context, node string, id int, wipe, force bool) (upid string, err error) {
-	return upid, c.del(ctx, cephPath(node, "osd/"+strconv.Itoa(id)), values("cleanup", boolParam(wipe), "force", boolParam(force)),
+	return upid, c.del(ctx, cephPath(node, "osd/"+strconv.Itoa(id)),
+		values("cleanup", boolParam(wipe), "force", boolParam(force)),
 		&upid)
 }
 

@@ -62,6 +62,7 @@ func (c *Client) UnlockFactors(ctx context.Context, user string) (wasLocked bool
 
 // EnableFactor enables or disables an authenticator app; password is as for AddTOTP.
 func (c *Client) EnableFactor(ctx context.Context, user, id string, enable bool, password string) error {
-	return c.put(ctx, factorPath(user)+"/"+esc(id), values("enable", cmp.Or(boolParam(enable), "0"), "password", password),
+	return c.put(ctx, factorPath(user)+"/"+esc(id),
+		values("enable", cmp.Or(boolParam(enable), "0"), "password", password),
 		nil)
 }

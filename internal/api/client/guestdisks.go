@@ -92,7 +92,8 @@ func (c *Client) ResizeDisk(
 func (c *Client) MoveDisk(
 	ctx context.Context, node string, id model.VMID, r api.MoveDiskRequest,
 ) (upid string, err error) {
-	v := values(c.byKind("disk", "volume"), r.Disk, "storage", r.Storage, "format", r.Format, "delete", boolParam(r.Delete),
+	v := values(c.byKind("disk", "volume"), r.Disk, "storage", r.Storage, "format", r.Format, "delete",
+		boolParam(r.Delete),
 		"check", boolParam(r.Check), "bwlimit", bwlimit(r.Bandwidth.KiB))
 	return upid, c.post(ctx, c.guestPath(node, id)+c.byKind("/move_disk", "/move_volume"), v, &upid)
 }

@@ -134,7 +134,8 @@ func (c *Client) DestroyGuest(
 func (c *Client) Destroy(
 	ctx context.Context, node string, id model.VMID, r api.DestroyRequest,
 ) (upid string, err error) {
-	v := values("purge", boolParam(r.Purge), "destroy-unreferenced-disks", boolParam(r.Unreferenced), "skiplock", boolParam(r.SkipLock),
+	v := values("purge", boolParam(r.Purge), "destroy-unreferenced-disks", boolParam(r.Unreferenced), "skiplock",
+		boolParam(r.SkipLock),
 		"force", boolParam(r.Force))
 	return upid, c.del(ctx, c.guestPath(node, id), v, &upid)
 }

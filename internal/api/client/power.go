@@ -18,7 +18,8 @@ func (c *Client) StartGuest(ctx context.Context, node string, id model.VMID) (up
 func (c *Client) PowerAction(
 	ctx context.Context, node string, id model.VMID, verb string, r api.PowerRequest,
 ) (upid string, err error) {
-	v := values("forceStop", boolParam(r.Force), "overrule-shutdown", boolParam(r.Overrule), "skiplock", boolParam(r.SkipLock))
+	v := values("forceStop", boolParam(r.Force), "overrule-shutdown", boolParam(r.Overrule), "skiplock",
+		boolParam(r.SkipLock))
 	if r.Timeout > 0 {
 		v.Set("timeout", strconv.FormatInt(int64((r.Timeout+time.Second-1)/time.Second), 10))
 	}

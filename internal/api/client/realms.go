@@ -65,7 +65,8 @@ func (c *Client) RemoveSyncJob(ctx context.Context, id string) error {
 
 // OpenIDAddress returns a realm's login URL, which redirects the browser to redirectURL with a code and a state.
 func (c *Client) OpenIDAddress(ctx context.Context, realm, redirectURL string) (address string, err error) {
-	return address, c.post(ctx, "/access/openid/auth-url", values("realm", realm, "redirect-url", redirectURL), &address)
+	return address, c.post(ctx, "/access/openid/auth-url", values("realm", realm, "redirect-url", redirectURL),
+		&address)
 }
 
 // OpenIDLogin exchanges the code and state for an authentication header that is valid for two hours.
@@ -76,6 +77,7 @@ func (c *Client) OpenIDLogin(
 		User string `json:"username"`
 		ticket
 	}
-	err = c.post(ctx, "/access/openid/login", values("code", code, "state", state, "redirect-url", redirectURL), &result)
+	err = c.post(ctx, "/access/openid/login", values("code", code, "state", state, "redirect-url", redirectURL),
+		&result)
 	return result.User, result.header(), err
 }

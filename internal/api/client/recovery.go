@@ -32,7 +32,8 @@ func (c *Client) Recover(ctx context.Context, cluster string, survivors []string
 
 // Restore rebuilds a cluster on the node from a backup, and returns when that is done.
 func (c *Client) Restore(ctx context.Context, r api.RestoreRequest, backup []byte) (p api.RecoveryPlan, err error) {
-	params := values("nodename", r.NodeName, "survivors", strings.Join(r.Survivors, ","), "dry-run", boolParam(r.DryRun))
+	params := values("nodename", r.NodeName, "survivors", strings.Join(r.Survivors, ","), "dry-run",
+		boolParam(r.DryRun))
 	target := c.base + api.Prefix + "/sauh/cluster/restore?" + params.Encode()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, target, bytes.NewReader(backup))
 	if err != nil {

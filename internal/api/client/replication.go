@@ -47,7 +47,8 @@ func (c *Client) RemoveReplication(ctx context.Context, id string, keep, force b
 func (c *Client) FailOver(
 	ctx context.Context, node string, id model.VMID, r api.FailoverRequest,
 ) (upid string, err error) {
-	v := values("accept-loss", boolParam(r.AcceptLoss), "node-is-off", boolParam(r.NodeIsOff), "start", boolParam(r.Start))
+	v := values("accept-loss", boolParam(r.AcceptLoss), "node-is-off", boolParam(r.NodeIsOff), "start",
+		boolParam(r.Start))
 	return upid, c.post(ctx, c.sauhGuestPath(node, id)+"/failover", v, &upid)
 }
 

@@ -135,7 +135,9 @@ func (c *Client) provider(ctx context.Context, r access.Realm) (rp.RelyingParty,
 }
 
 // AuthURL returns the provider's login URL, which redirects the browser to redirectURL. Errors: model.ErrUnavailable.
-func (c *Client) AuthURL(ctx context.Context, r access.Realm, redirectURL string, l access.OpenIDLogin) (string, error) {
+func (c *Client) AuthURL(
+	ctx context.Context, r access.Realm, redirectURL string, l access.OpenIDLogin,
+) (string, error) {
 	party, err := c.provider(ctx, r)
 	if err != nil {
 		return "", err

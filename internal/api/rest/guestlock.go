@@ -63,7 +63,7 @@ func WaitForGuestLock(rt Route, locks api.GuestLocks) Route {
 // blockingOperation returns the operation that may have caused err, or nil. The parameters before and after are the
 // operations that held the guest's lock before and after the request.
 func blockingOperation(err error, before, after *api.GuestOperation) *api.GuestOperation {
-	if errors.As(err, new(api.AppliedError)) {
+	if errors.As(err, new(api.PartlyAppliedError)) {
 		return nil
 	}
 	if busy, ok := errors.AsType[*api.GuestBusyError](err); ok {

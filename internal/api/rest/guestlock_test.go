@@ -46,7 +46,7 @@ func TestARequestWaitsForTheOperationOnItsGuest(t *testing.T) {
 		},
 		{name: "failure", route: config, refusal: context.Canceled, duration: short, phrase: "context canceled"},
 		{
-			name: "partly applied", route: config, refusal: api.Applied(model.Errorf(model.ErrBusy, "half")),
+			name: "partly applied", route: config, refusal: api.PartlyApplied(model.Errorf(model.ErrBusy, "half")),
 			duration: short, phrase: "half",
 		},
 		{name: "read", route: "GET /nodes/{node}/qemu/{vmid}/config", duration: short, phrase: "guest 100 is busy"},

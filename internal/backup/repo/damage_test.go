@@ -28,7 +28,9 @@ func flipBits(name string) error {
 func truncate(name string) error { return os.Truncate(name, 100) }
 
 func TestADamagedPackIsDetectedAndRepaired(t *testing.T) {
-	for name, damage := range map[string]func(string) error{"flipped": flipBits, "truncated": truncate, "lost": os.Remove} {
+	for name, damage := range map[string]func(string) error{
+		"flipped": flipBits, "truncated": truncate, "lost": os.Remove,
+	} {
 		t.Run(name, func(t *testing.T) {
 			f := newDirectoryFixture(t)
 			earlier, image := filledImage(1, mib), filledImage(2, 3*mib)
@@ -47,7 +49,8 @@ func TestADamagedPackIsDetectedAndRepaired(t *testing.T) {
 			// Another guest's incremental backup would refer to the same chunks.
 			repaired := f.write(102, 1, identicalImage)
 			equal(t, "incremental disks after the damage", repaired.Incremental, []string{})
-			equal(t, "incremental disks of the next backup", f.write(102, 2, identicalImage).Incremental, []string{device})
+			equal(t, "incremental disks of the next backup", f.write(102, 2, identicalImage).Incremental,
+				[]string{device})
 			f.reopen().wantRestored(repaired, identicalImage)
 			third := f.write(101, 1, image)
 			f.collect()

@@ -153,7 +153,8 @@ func TestBrowseAndDownloadFilesFromDiskBackup(t *testing.T) {
 		"srv/": "", "srv/a b": "a", "srv/link": "a", "srv/" + hostileName: "hostile", "srv/symlink": "-> /dev",
 	})
 	wantEqual(t, "a pipe in tar", untar(t, download(t, b, srv, backup.Tar))["srv/pipe"], "6 0  ")
-	wantEqual(t, "a file as tar", untar(t, download(t, b, srv+"/link", backup.Tar)), map[string]string{"link": "0 33  a"})
+	wantEqual(t, "a file as tar", untar(t, download(t, b, srv+"/link", backup.Tar)),
+		map[string]string{"link": "0 33  a"})
 	wantEqual(t, "a link as tar", untar(t, download(t, b, srv+"/symlink", backup.Tar))["symlink"], "2 0  /dev")
 	wantDownloadError(t, b, srv+"/pipe", model.ErrInvalid, "not a regular file")
 	wantDownloadError(t, b, srv+"/symlink/sda", model.ErrNotFound, top+"/dev/sda")

@@ -18,9 +18,10 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// A worker that browses a backup runs until it is cancelled. For each call of the backup.Browser, the agent (Sauh's per-node service) sends one
-// end of a new socket pair over the control socket, writes a fileCall to the other end, and reads frames until one has
-// Done set. Closing the socket cancels the call. The encoding is gob, because JSON alters names that are not UTF-8.
+// A worker that browses a backup runs until it is cancelled. For each call of the backup.Browser, the agent (Sauh's
+// per-node service) sends one end of a new socket pair over the control socket, writes a fileCall to the other end, and
+// reads frames until one has Done set. Closing the socket cancels the call. The encoding is gob, because JSON alters
+// names that are not UTF-8.
 
 type fileMethod int
 

@@ -8,8 +8,8 @@ import (
 	"sauh.dev/sauh/internal/backup"
 )
 
-// Before a worker commits a backup, it sends a message with Confirm and waits for the Sauh node agent's reply. To refuse, the
-// agent closes the worker's input. The input is also closed if the agent hangs and is killed.
+// Before a worker commits a backup, it sends a message with Confirm and waits for the Sauh node agent's reply. To
+// refuse, the agent closes the worker's input. The input is also closed if the agent hangs and is killed.
 
 // confirm is the agent's side: it replies to the worker if backup.Confirm succeeds.
 func (c *child) confirm(ctx context.Context) error {

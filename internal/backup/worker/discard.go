@@ -58,8 +58,8 @@ func (c *cursor) advance(offset int64) error {
 	return c.discarder.discard()
 }
 
-// finish makes the rest of the disk discardable, except for its last unit, which the agent (Sauh's per-node service) reads to check that the
-// point-in-time view is still valid.
+// finish makes the rest of the disk discardable, except for its last unit, which the agent (Sauh's per-node service)
+// reads to check that the point-in-time view is still valid.
 func (c *cursor) finish() {
 	if c != nil {
 		c.discardable = max(0, c.conn.Size()-1) / discardUnit * discardUnit

@@ -27,9 +27,9 @@ func ioPriority(ctx context.Context) int {
 	return IdleIO - 1
 }
 
-// lowerPriority takes from a new worker the privileges that it has inherited from the agent (Sauh's per-node service): the agent's share of the
-// CPUs, and its protection from the OOM killer. A worker still works where a step is not permitted, so errors are
-// ignored.
+// lowerPriority takes from a new worker the privileges that it has inherited from the agent (Sauh's per-node service):
+// the agent's share of the CPUs, and its protection from the OOM killer. A worker still works where a step is not
+// permitted, so errors are ignored.
 func lowerPriority(pid int, cgroup string, level int) {
 	const (
 		whoProcessGroup, classShift = 2, 13 // see ioprio_set(2)

@@ -138,6 +138,7 @@ func TestWorkerReportsPhasesAndResetsStallTimeout(t *testing.T) {
 	err := e.Delete(ctx, backup.Location{Dump: t.TempDir()}, "backup/none.vma")
 	// The phase resets the stall timeout once in this process, so the second reset has come from the worker.
 	if !errors.Is(err, model.ErrNotFound) || len(phases) != 1 || phases[0] != model.PhaseDelete || stallResets < 2 {
-		t.Errorf("got phases %v, %d advances and %v; want the deletion's phase and its advance", phases, stallResets, err)
+		t.Errorf("got phases %v, %d advances and %v; want the deletion's phase and its advance",
+			phases, stallResets, err)
 	}
 }

@@ -177,7 +177,7 @@ func TestFailedOSDDestroyCanBeRetried(t *testing.T) {
 }
 
 // A node that was removed from Ceph returns, and its OSD's number now belongs to another node.
-func TestAnotherNodesOSDOfTheSameNumberStays(t *testing.T) {
+func TestDestroyKeepsOtherNodesOSDWithSameNumber(t *testing.T) {
 	for what, osds := range map[string]string{
 		"another one": `{"osd":2,"uuid":"new"}`, "none": `{"osd":1,"uuid":"old"}`,
 	} {

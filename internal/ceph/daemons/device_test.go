@@ -82,7 +82,7 @@ func TestLabelCopiesAreErasedAndOtherDataStays(t *testing.T) {
 	}
 }
 
-func TestAnOSDFindsItsDiskUnderAnotherName(t *testing.T) {
+func TestOSDIsRelinkedAfterDeviceNameChanges(t *testing.T) {
 	k, f := newSupervisor(t, "osd.0")
 	k.dev = t.TempDir()
 	d := Daemon{"osd", "0"}

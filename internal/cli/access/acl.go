@@ -193,7 +193,8 @@ func poolCommand(env *command.Env) *cobra.Command {
 		poolList(env), poolCreate(env), poolChange(env, "add", "Add guests and storages to a pool", false),
 		poolChange(env, "take", "Remove guests and storages from a pool", true),
 		poolQuota(env), poolSetup(env), poolTeardown(env),
-		removeCommand(env, "pool", "NAME", "shop", "Delete an empty pool and its ACL entries", (*client.Client).RemovePool))
+		removeCommand(env, "pool", "NAME", "shop", "Delete an empty pool and its ACL entries",
+			(*client.Client).RemovePool))
 }
 
 func poolList(env *command.Env) *cobra.Command {

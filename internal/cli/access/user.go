@@ -330,7 +330,8 @@ func groupSet(env *command.Env) *cobra.Command {
 func tokenCommand(env *command.Env) *cobra.Command {
 	return command.Group("token", "Manage API tokens",
 		"  sauh token add 'joe@pve!backup'\n  sauh acl add /vms 'joe@pve!backup' PVEVMUser",
-		tokenList(env), tokenAdd(env), tokenSet(env), removeCommand(env, "token", "NAME@REALM!TOKEN", "'joe@pve!backup'",
+		tokenList(env), tokenAdd(env), tokenSet(env),
+		removeCommand(env, "token", "NAME@REALM!TOKEN", "'joe@pve!backup'",
 			"Delete an API token and its permissions", (*client.Client).RemoveToken))
 }
 

@@ -290,7 +290,9 @@ func uncoveredCommand(env *command.Env) *cobra.Command {
 
 // noteOmittedVolumes prints a note for each volume that the backup jobs omit. It skips the guests in uncovered, which
 // no job backs up.
-func noteOmittedVolumes(ctx context.Context, env *command.Env, c *client.Client, uncovered []client.UncoveredGuest) error {
+func noteOmittedVolumes(
+	ctx context.Context, env *command.Env, c *client.Client, uncovered []client.UncoveredGuest,
+) error {
 	jobs, err := c.BackupJobs(ctx)
 	if err != nil {
 		return err
@@ -302,7 +304,9 @@ func noteOmittedVolumes(ctx context.Context, env *command.Env, c *client.Client,
 			return err
 		}
 		for _, v := range omitted {
-			if !noted[v] && !slices.ContainsFunc(uncovered, func(g client.UncoveredGuest) bool { return g.VMID == v.VMID }) {
+			if !noted[v] && !slices.ContainsFunc(uncovered, func(g client.UncoveredGuest) bool {
+				return g.VMID == v.VMID
+			}) {
 				env.Warn(fmt.Sprintf("NOTE: the backups of guest %s omit %s (%s): %s",
 					v.VMID, v.Key, v.Volume, v.Reason))
 			}

@@ -262,7 +262,8 @@ func followRecovery(ctx context.Context, env *command.Env, c *client.Client, upi
 				fmt.Fprintln(env.Stderr, line)
 			}
 		}, nil)
-		if failed := new(client.TaskError); err == nil || errors.As(err, &failed) || time.Since(progress) > apiRestartTimeout {
+		if failed := new(client.TaskError); err == nil || errors.As(err, &failed) ||
+			time.Since(progress) > apiRestartTimeout {
 			return err
 		}
 		if !wait.Sleep(ctx, command.PollMax) {

@@ -98,7 +98,8 @@ func formatVerdict(p *api.HAProtection) string {
 	case p.Verdict != api.HAProtected:
 		return "no: " + p.Reason
 	}
-	return strings.TrimSuffix(fmt.Sprintf("yes, on %s (data loss: %s), %s", p.To, dataLoss(p.LossSeconds), verdictDetails(*p)),
+	return strings.TrimSuffix(fmt.Sprintf("yes, on %s (data loss: %s), %s",
+		p.To, dataLoss(p.LossSeconds), verdictDetails(*p)),
 		", ")
 }
 

@@ -42,7 +42,8 @@ func MoveResource(ctx context.Context, c *client.Client, out *command.Printer, s
 		return err
 	}
 	if len(mv.Blocking) > 0 {
-		return fmt.Errorf("%s cannot %s to %s: %s; see 'sauh ha rules list'", mv.SID, kind, mv.Node, describeBlockers(mv))
+		return fmt.Errorf("%s cannot %s to %s: %s; see 'sauh ha rules list'",
+			mv.SID, kind, mv.Node, describeBlockers(mv))
 	}
 	return out.Print(mv, func(w io.Writer) {
 		fmt.Fprintf(w, "%s: requested to %s to %s; run 'sauh ha status' to follow the progress\n",

@@ -51,7 +51,8 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 		defer printQuorumLoss(w, st)
 	}
 	if st.Disarm != "" {
-		armed = "NO: the cluster is disarmed (" + describeDisarm(env, st.Disarm, st.Until) + ") and guests are not recovered"
+		armed = "NO: the cluster is disarmed (" + describeDisarm(env, st.Disarm, st.Until) +
+			") and guests are not recovered"
 	}
 	output.Fields(w, "Manager", manager, "Quorate", quorate, "Armed", armed, "Tolerance", tolerates)
 	for _, p := range st.Problems {
@@ -337,7 +338,8 @@ func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 	}
 	output.Fields(w, "Guest", e.SID, "Requested", e.State, "Status", status, "Node", e.Node, "Since",
 		env.FormatTime(e.Since), "Reason", e.Reason,
-		"Start blocked", e.Hold, "Protected", formatVerdict(e.Protection), "Pending command", e.Command, "Failed starts",
+		"Start blocked", e.Hold, "Protected", formatVerdict(e.Protection), "Pending command", e.Command,
+		"Failed starts",
 		output.Number(e.Failures),
 		"Failed nodes", strings.Join(e.Tried, ", "), "Failed migrations", output.Number(e.MoveFailures), "Returns to",
 		e.Away)

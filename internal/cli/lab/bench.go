@@ -144,7 +144,9 @@ func printFailures(w io.Writer, all []journal.Failure) {
 }
 
 // errStorageBenchIncomplete means that the storage benchmark failed on at least one storage.
-var errStorageBenchIncomplete = errors.New("the benchmark did not complete on every storage; see the report for details")
+var errStorageBenchIncomplete = errors.New(
+	"the benchmark did not complete on every storage; see the report for details",
+)
 
 func benchStorage(env *command.Env) *cobra.Command {
 	o := study.Options{Version: env.Version, Name: "bench"}

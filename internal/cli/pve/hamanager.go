@@ -84,8 +84,9 @@ func haManagerCommand(env *command.Env) *cobra.Command {
 			show: showGroups,
 		},
 		{
-			name: "groupadd", unsupported: groupsAreRules + "create a node-affinity rule with 'sauh ha-manager rules add " +
-				"node-affinity RULE --resources vm:100 --nodes n1:2,n2', and use --strict 1 instead of --restricted",
+			name: "groupadd", unsupported: groupsAreRules + "create a node-affinity rule with 'sauh ha-manager rules " +
+				"add node-affinity RULE --resources vm:100 --nodes n1:2,n2', and use --strict 1 instead of " +
+				"--restricted",
 		},
 		{
 			name:        "groupset",

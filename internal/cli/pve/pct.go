@@ -128,7 +128,10 @@ func pctCommand(env *command.Env) *cobra.Command {
 			name: "mount", aliasOf: "ct mount", args: "VMID", short: "Mount a container's file systems on its node",
 			example: "200",
 		},
-		{name: "unmount", aliasOf: "ct unmount", args: "VMID", short: "Unmount a container's file systems", example: "200"},
+		{
+			name: "unmount", aliasOf: "ct unmount", args: "VMID", short: "Unmount a container's file systems",
+			example: "200",
+		},
 		{
 			name: "fsck", aliasOf: "ct fsck", args: "VMID", short: "Check a stopped container's file system",
 			example: "200 --force",

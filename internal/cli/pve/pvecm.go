@@ -41,8 +41,14 @@ func pvecmCommand(env *command.Env) *cobra.Command {
 			short: "Renew this node's certificate if it expires soon, or with --force in any case",
 		},
 		{name: "addnode", unsupported: joinWithKey},
-		{name: "qdevice", unsupported: "Sauh has no QDevice; for a third vote, add a witness (see 'sauh witness --help')"},
-		{name: "keygen", unsupported: "Sauh does not use Corosync keys; 'sauh cluster key' prints a key for joining nodes"},
+		{
+			name:        "qdevice",
+			unsupported: "Sauh has no QDevice; for a third vote, add a witness (see 'sauh witness --help')",
+		},
+		{
+			name:        "keygen",
+			unsupported: "Sauh does not use Corosync keys; 'sauh cluster key' prints a key for joining nodes",
+		},
 		{name: "add", unsupported: joinWithKey},
 		{
 			name: "expected", unsupported: "expected votes cannot be overridden to regain quorum: " +

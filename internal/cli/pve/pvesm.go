@@ -60,7 +60,8 @@ func pvesmCommand(env *command.Env) *cobra.Command {
 			example: "nas:101/vm-101-disk-0.raw raw+size disk.stream",
 		},
 		{
-			name: "scan nfs", aliases: "nfsscan", args: "SERVER", call: scan + "nfs", show: showFields("path", "options"),
+			name: "scan nfs", aliases: "nfsscan", args: "SERVER", call: scan + "nfs",
+			show:  showFields("path", "options"),
 			short: "List the exports of an NFS server", example: "10.0.0.9",
 		},
 		{

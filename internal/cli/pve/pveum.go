@@ -83,7 +83,8 @@ func pveumCommand(env *command.Env) *cobra.Command {
 			columns: []string{"groupid", "comment", "users"},
 		},
 		{
-			name: "group add", aliases: "groupadd", args: "GROUPID", call: "POST /access/groups", short: "Create a group",
+			name: "group add", aliases: "groupadd", args: "GROUPID", call: "POST /access/groups",
+			short:   "Create a group",
 			example: "ops",
 		},
 		{
@@ -115,7 +116,8 @@ func pveumCommand(env *command.Env) *cobra.Command {
 			columns: []string{"path", "propagate", "roleid", "type", "ugid"},
 		},
 		{
-			name: "acl modify", aliases: "aclmod", args: "PATH", call: "PUT /access/acl", short: "Grant roles on a path",
+			name: "acl modify", aliases: "aclmod", args: "PATH", call: "PUT /access/acl",
+			short:   "Grant roles on a path",
 			example: "/vms/100 --users joe@pve --roles PVEVMUser", renamed: who,
 		},
 		{
@@ -177,7 +179,8 @@ func pvecephCommand(env *command.Env) *cobra.Command {
 			short: "Destroy an OSD on this node", example: "2 --cleanup",
 		},
 		{
-			name: "pool create", aliases: "createpool", args: "NAME", call: "POST " + ceph + "pool", short: "Create a pool",
+			name: "pool create", aliases: "createpool", args: "NAME", call: "POST " + ceph + "pool",
+			short:   "Create a pool",
 			example: "vms --size 3 --add_storages",
 		},
 		{name: "pool ls", aliases: "lspools", aliasOf: "ceph pool list", short: "List pools"},
@@ -186,8 +189,8 @@ func pvecephCommand(env *command.Env) *cobra.Command {
 			short: "Destroy a Ceph pool", example: "vms --remove_storages",
 		},
 		{
-			name: "purge", unsupported: "use 'sauh ceph purge' to remove Ceph from all nodes, or 'sauh ceph osd destroy', " +
-				"'mgr destroy' and 'mon destroy' to remove it from one node",
+			name: "purge", unsupported: "use 'sauh ceph purge' to remove Ceph from all nodes, " +
+				"or 'sauh ceph osd destroy', 'mgr destroy' and 'mon destroy' to remove it from one node",
 		},
 	})
 }

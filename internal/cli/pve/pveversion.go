@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 )
 
-// pveversionCommand returns `pveversion`, which works offline. It reports api.LevelVersion, the Proxmox VE version that
+// pveversionCommand returns `pveversion`, which works offline. It reports api.PVEVersion, the Proxmox VE version that
 // Sauh is compatible with, as the second slash-separated field, where scripts expect it.
 func pveversionCommand(env *command.Env) *cobra.Command {
 	cmd := newCommand(env, pveCommand{
@@ -35,10 +35,10 @@ func pveversionCommand(env *command.Env) *cobra.Command {
 		kernel, own := unix.ByteSliceToString(system.Release[:]), env.Version.Version
 		if verbose {
 			env.Say("sauh: %s (running kernel: %s)", own, kernel)
-			env.Say("pve-manager: %s (running version: %[1]s/sauh-%s)", api.LevelVersion, own)
+			env.Say("pve-manager: %s (running version: %[1]s/sauh-%s)", api.PVEVersion, own)
 			return nil
 		}
-		env.Say("pve-manager/%s/sauh-%s (running kernel: %s)", api.LevelVersion, own, kernel)
+		env.Say("pve-manager/%s/sauh-%s (running kernel: %s)", api.PVEVersion, own, kernel)
 		return nil
 	}
 	return cmd

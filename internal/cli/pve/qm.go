@@ -116,7 +116,8 @@ func qmCommand(env *command.Env) *cobra.Command {
 			example: "100 --timeout 60",
 		},
 		{
-			name: "guest cmd", aliases: "agent", args: "VMID COMMAND", do: guestCommand, short: "Run a guest agent command",
+			name: "guest cmd", aliases: "agent", args: "VMID COMMAND", do: guestCommand,
+			short:   "Run a guest agent command",
 			example: "100 ping",
 		},
 		{
@@ -160,12 +161,13 @@ func qmCommand(env *command.Env) *cobra.Command {
 				"pre-enrolled-keys=1, which resets the boot entries",
 		},
 		{
-			name: "remote-migrate", unsupported: "Sauh cannot migrate a guest to another cluster; export its disks with " +
-				"'sauh vm disk export' and import them there",
+			name: "remote-migrate", unsupported: "Sauh cannot migrate a guest to another cluster; " +
+				"export its disks with 'sauh vm disk export' and import them there",
 		},
 		{
-			name:        "vncproxy",
-			unsupported: "Sauh does not serve VNC on standard input and output; use the web UI's console or 'sauh vm spice'",
+			name: "vncproxy",
+			unsupported: "Sauh does not serve VNC on standard input and output; use the web UI's console or 'sauh " +
+				"vm spice'",
 		},
 	}
 	for _, name := range []string{"cleanup", "mtunnel", "nbdstop"} {

@@ -220,7 +220,7 @@ func TestQMExamples(t *testing.T) {
 	}
 }
 
-func TestALinkedCloneInAClosedDirectorySaysHowToStartIt(t *testing.T) {
+func TestLinkedCloneInInaccessibleDirectoryReportsRemedy(t *testing.T) {
 	s := newShell(t)
 	testutil.Must(t, os.Chmod(s.files, 0o700))
 	s.step("qm create 100 --memory 64 --virtio0 local:0.01")

@@ -152,7 +152,10 @@ func pvesrCommand(env *command.Env) *cobra.Command {
 			name: "run", args: "[ID]", options: "id mail? verbose?", do: runJobs,
 			short: "Run a replication job, or this node's jobs that are due", example: "--id 100-0 --verbose",
 		},
-		{name: "schedule-now", args: "ID", aliasOf: "replication run", short: "Run a replication job now", example: "100-0"},
+		{
+			name: "schedule-now", args: "ID", aliasOf: "replication run", short: "Run a replication job now",
+			example: "100-0",
+		},
 	})
 }
 

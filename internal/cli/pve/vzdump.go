@@ -37,8 +37,10 @@ func runVZDump(r *pveRun) error {
 		if err != nil {
 			return err
 		}
-		if other := status.Local != r.localOptions.Get("node"); other && toStdout { // empty output must not look like a backup
-			return fmt.Errorf("this is node %s; run vzdump --stdout on node %s", status.Local, r.localOptions.Get("node"))
+		// empty output must not look like a backup
+		if other := status.Local != r.localOptions.Get("node"); other && toStdout {
+			return fmt.Errorf("this is node %s; run vzdump --stdout on node %s",
+				status.Local, r.localOptions.Get("node"))
 		} else if other {
 			return nil
 		}

@@ -101,7 +101,9 @@ func TestPackageScriptsNeverCauseHAToStopGuests(t *testing.T) {
 			node{ha: on("n2"), offline: 1, noVote: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>",
 		},
 		"upgrade, guest not released": {
-			node{ha: on("n1"), guardHasGuest: true, keepsGuest: true}, restart, "disarm n1, arm n1", "sauh node drain n1",
+			node{ha: on("n1"), guardHasGuest: true, keepsGuest: true},
+			restart, "disarm n1, arm n1",
+			"sauh node drain n1",
 		},
 		"upgrade, lease not reacquired": {
 			node{ha: on("n1"), noLease: true}, restart, "disarm n1, restart sauh-agent", "not renewed",

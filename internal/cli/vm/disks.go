@@ -43,7 +43,8 @@ func guestTaskWithArgs(env guestEnv, cmd *cobra.Command, verb string, more []str
 				env.Say("%s", upid)
 				return nil
 			}
-			if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of %s %d", verb, env.guestNoun(), id), nil); err != nil {
+			if err := env.WaitTask(ctx, c, upid, fmt.Sprintf("%s of %s %d", verb, env.guestNoun(), id),
+				nil); err != nil {
 				return err
 			}
 			env.Say("%s %d %s", env.guestNoun(), id, result(args[1:]))

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestTheAgentsKeysComeBeforeRootsAuthorizedKeys(t *testing.T) {
+func TestSSHAgentKeysTakePrecedenceOverAuthorizedKeys(t *testing.T) {
 	testutil.NeedRoot(t)
 	public, private, err := ed25519.GenerateKey(nil)
 	testutil.Must(t, err)

@@ -81,7 +81,9 @@ const beginTimeout = 35 * time.Second
 
 // beginMigration starts the migration task. It ignores Ctrl-C until the task ID is known, because cancelling requires
 // that ID.
-func beginMigration(ctx context.Context, c *client.Client, node string, id model.VMID, r api.MigrateRequest) (string, error) {
+func beginMigration(
+	ctx context.Context, c *client.Client, node string, id model.VMID, r api.MigrateRequest,
+) (string, error) {
 	detachedCtx, stop := context.WithTimeout(context.WithoutCancel(ctx), beginTimeout)
 	defer stop()
 	return c.Migrate(detachedCtx, node, id, r)

@@ -1,4 +1,5 @@
-// Package dump is the file format for a copy of the store (the cluster's etcd): configuration snapshots, backups and caches.
+// Package dump is the file format for a copy of the store (the cluster's etcd): configuration snapshots, backups and
+// caches.
 //
 // A dump is gzip-compressed JSON, one object per line, so that zcat and jq can read it: a header, one line per key in
 // key order, and the SHA-256 sum of all lines before the last. It contains the cluster's secrets unencrypted,

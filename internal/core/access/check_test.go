@@ -149,7 +149,8 @@ func TestCallerCannotGrantMoreThanOwnPrivileges(t *testing.T) {
 }
 
 func TestRecreatedNameInheritsNothing(t *testing.T) {
-	c := parse(t, officeConfig+"acl:1:/vms:@staff:PVEVMUser:\nrole:R:VM.Audit:\nacl:1:/:@others:R:\nacl:1:/:boss@pve!t1:R:\n")
+	c := parse(t,
+		officeConfig+"acl:1:/vms:@staff:PVEVMUser:\nrole:R:VM.Audit:\nacl:1:/:@others:R:\nacl:1:/:boss@pve!t1:R:\n")
 	for _, err := range []error{
 		c.RemoveUser("boss@pve"), c.RemoveUser("clerk@pve"), c.RemoveGroup("staff"), c.RemoveRole("R"),
 		c.RemovePool("p"),
@@ -220,7 +221,8 @@ func TestErrorsUseProxmoxVEMessages(t *testing.T) {
 
 func TestForgetStorageRemovesPermissions(t *testing.T) {
 	c := parse(t,
-		officeConfig+"acl:1:/storage/nas:clerk@pve:PVEDatastoreUser:\nacl:1:/storage/nas2:clerk@pve:PVEDatastoreUser:\n")
+		officeConfig+
+			"acl:1:/storage/nas:clerk@pve:PVEDatastoreUser:\nacl:1:/storage/nas2:clerk@pve:PVEDatastoreUser:\n")
 	both := []string{"nas", "nas2"}
 	if err := errors.Join(c.AddPool("q", ""), c.AddToPool("p", nil, both, false),
 		c.AddToPool("q", nil, both, false)); err != nil {

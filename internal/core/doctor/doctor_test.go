@@ -102,10 +102,12 @@ func clusterSymptoms() []symptom {
 			cluster(func(c *Cluster) { c.Alarms = []string{} }),
 		},
 		reportedSymptom(NotificationsFail),
-		reportedSymptom(ConfigUnreadable), reportedSymptom(RuleIdle), reportedSymptom(HeartbeatsOff), reportedSymptom(HeartbeatsMissing),
+		reportedSymptom(ConfigUnreadable), reportedSymptom(RuleIdle), reportedSymptom(HeartbeatsOff),
+		reportedSymptom(HeartbeatsMissing),
 		reportedSymptom(GuestsOrphaned),
 		nodeSymptom(HeartbeatLinkDown), nodeSymptom(HeartbeatRejected), nodeSymptom(MigrationNetwork),
-		configSymptom(SettingIgnored), configSymptom(BackupsIgnored), configSymptom(BackupFails), configSymptom(SSHKeyInvalid),
+		configSymptom(SettingIgnored), configSymptom(BackupsIgnored), configSymptom(BackupFails),
+		configSymptom(SSHKeyInvalid),
 		{
 			NotChecked, cluster(func(c *Cluster) {
 				c.Unchecked = []Unchecked{{What: "replication", Why: "no answer"}}
@@ -241,7 +243,9 @@ func nodeSymptom(code Code) symptom {
 }
 
 func storeSymptom(c Code) symptom {
-	return symptom{c, onFirstNode(func(n *Node) { n.Store = &Issue{c, "details"} }), "n1", "details", onFirstNode(func(*Node) {})}
+	return symptom{
+		c, onFirstNode(func(n *Node) { n.Store = &Issue{c, "details"} }), "n1", "details", onFirstNode(func(*Node) {}),
+	}
 }
 
 // crossNodeSymptoms are visible only across several nodes.
@@ -417,13 +421,19 @@ func guestSymptoms() []symptom {
 			}), "n1",
 			"1 osds down; noout is set", onFirstNode(func(n *Node) { n.Ceph = &Ceph{Health: "HEALTH_OK"} }),
 		},
-		{OtherGeneration, onFirstNode(func(n *Node) { n.Rivals = []string{"n3"} }), "n1", "node n3", onFirstNode(func(*Node) {})},
+		{
+			OtherGeneration, onFirstNode(func(n *Node) { n.OtherGenerationNodes = []string{"n3"} }), "n1", "node n3",
+			onFirstNode(func(*Node) {}),
+		},
 		{
 			NodeLost, func(f *Facts) {
 				f.Cluster.Members[2].Online, f.Cluster.Members[2].Lost, f.Nodes = false, true, f.Nodes[:2]
 			}, "n3", "", func(f *Facts) { f.Cluster.Members[2].Online, f.Nodes = false, f.Nodes[:2] },
 		},
-		{FirewallFailed, onFirstNode(func(n *Node) { n.Firewall = "no nft" }), "n1", "no nft", onFirstNode(func(*Node) {})},
+		{
+			FirewallFailed, onFirstNode(func(n *Node) { n.Firewall = "no nft" }), "n1", "no nft",
+			onFirstNode(func(*Node) {}),
+		},
 		{
 			NetworkFailed, onFirstNode(func(n *Node) { n.Networks = []string{"no dnsmasq"} }), "n1", "no dnsmasq",
 			onFirstNode(func(*Node) {}),
@@ -433,32 +443,42 @@ func guestSymptoms() []symptom {
 			onFirstNode(func(*Node) {}),
 		},
 		{
-			QEMUMissing, onFirstNode(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program",
+			QEMUMissing, onFirstNode(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1",
+			"no such program",
 			onFirstNode(func(n *Node) { n.QEMU.Accel = "tcg" }),
 		},
 		{
 			QEMUDefect, onFirstNode(func(n *Node) { n.AddGuestQEMU(100, qemubug.Parse("10.0.2")) }), "n1",
-			"guest 100: still on QEMU 10.0.2", onFirstNode(func(n *Node) { n.AddGuestQEMU(100, qemubug.Parse("10.0.13")) }),
+			"guest 100: still on QEMU 10.0.2", onFirstNode(func(n *Node) {
+				n.AddGuestQEMU(100, qemubug.Parse("10.0.13"))
+			}),
 		},
 		{
 			QEMUWorkaround, onFirstNode(func(n *Node) { n.AddDefect(100, QEMUWorkaround, "no I/O thread") }), "n1",
 			"guest 100: no I/O thread", onFirstNode(func(*Node) {}),
 		},
 		{
-			QEMUOld, onFirstNode(func(n *Node) { n.QEMU.Version = "10.0.2" }), "n1", qemubug.Parse("10.0.2").Check().Error(),
+			QEMUOld, onFirstNode(func(n *Node) { n.QEMU.Version = "10.0.2" }), "n1",
+			qemubug.Parse("10.0.2").Check().Error(),
 			onFirstNode(func(n *Node) { n.QEMU.Version = "10.0.11" }),
 		},
 		{
-			KVMMissing, onFirstNode(func(n *Node) { n.QEMU.Accel, n.QEMU.Reason = "tcg", "there is no /dev/kvm" }), "n1",
+			KVMMissing, onFirstNode(func(n *Node) { n.QEMU.Accel, n.QEMU.Reason = "tcg", "there is no /dev/kvm" }),
+			"n1",
 			"there is no /dev/kvm",
 			onFirstNode(func(n *Node) { n.QEMU = nil }),
 		},
 		{
-			KVMUndecided, onFirstNode(func(n *Node) { n.QEMU.Accel, n.QEMU.Undecided, n.QEMU.Reason = "", true, "slow" }),
+			KVMUndecided, onFirstNode(func(n *Node) {
+				n.QEMU.Accel, n.QEMU.Undecided, n.QEMU.Reason = "", true, "slow"
+			}),
 			"n1", "slow",
 			onFirstNode(func(*Node) {}),
 		},
-		{VhostMissing, onFirstNode(func(n *Node) { n.QEMU.Vhost = &Vhost{0, 509} }), "n1", "", onFirstNode(func(*Node) {})},
+		{
+			VhostMissing, onFirstNode(func(n *Node) { n.QEMU.Vhost = &Vhost{0, 509} }), "n1", "",
+			onFirstNode(func(*Node) {}),
+		},
 		{
 			VhostRegions, onFirstNode(func(n *Node) { n.QEMU.Vhost = &Vhost{64, 509} }), "n1", "max_mem_regions is 64",
 			onFirstNode(func(n *Node) { n.QEMU.Vhost = &Vhost{509, 509} }),
@@ -482,9 +502,13 @@ func guestSymptoms() []symptom {
 				"'sauh storage free tank:vm-100-lost-7-disk-0 --node n1' deletes it",
 			onFirstNode(func(n *Node) { n.SetAside = nil }),
 		},
-		{KSMMissing, onFirstNode(func(n *Node) { n.KSM.Available = false }), "n1", "", onFirstNode(func(n *Node) { n.KSM = nil })},
 		{
-			ContainersFail, onFirstNode(func(n *Node) { n.Containers = &Containers{Total: 1, Missing: "no LXC"} }), "n1",
+			KSMMissing, onFirstNode(func(n *Node) { n.KSM.Available = false }), "n1", "",
+			onFirstNode(func(n *Node) { n.KSM = nil }),
+		},
+		{
+			ContainersFail, onFirstNode(func(n *Node) { n.Containers = &Containers{Total: 1, Missing: "no LXC"} }),
+			"n1",
 			"no LXC",
 			onFirstNode(func(n *Node) { n.Containers = &Containers{Total: 1} }),
 		},
@@ -497,7 +521,10 @@ func guestSymptoms() []symptom {
 			onFirstNode(func(n *Node) { n.Containers = &Containers{Count: 1, Total: 1, AppArmor: true} }),
 		},
 		{LVMUnfiltered, onFirstNode(func(n *Node) { n.LVMUnfiltered = true }), "n1", "", onFirstNode(func(*Node) {})},
-		{GuardDown, onFirstNode(func(n *Node) { n.Guard = &Guard{} }), "n1", "", onFirstNode(func(n *Node) { n.Guard = nil })},
+		{
+			GuardDown, onFirstNode(func(n *Node) { n.Guard = &Guard{} }), "n1", "",
+			onFirstNode(func(n *Node) { n.Guard = nil }),
+		},
 		{
 			GuardWeak, onFirstNode(func(n *Node) { n.Guard.Weak = []string{"it is not locked into memory"} }), "n1",
 			"it is not locked into memory", onFirstNode(func(*Node) {}),

@@ -153,7 +153,7 @@ func (f *findings) network(n Node) {
 	if n.NoUplink != "" {
 		f.add(n.Name, GuestsCutOff, "%s", n.NoUplink)
 	}
-	for _, rival := range n.Rivals {
+	for _, rival := range n.OtherGenerationNodes {
 		f.add(n.Name, OtherGeneration, "node %s", rival)
 	}
 	for _, failure := range n.Networks {

@@ -127,7 +127,7 @@ type Node struct {
 	Store *Issue `json:"store,omitempty"`
 	// OtherGenerationNodes are the nodes that respond as members of another generation of the cluster. Each `sauh
 	// cluster recover` or `restore` begins a new generation, and nodes that missed it keep the old one.
-	Rivals []string `json:"rivals,omitempty"`
+	OtherGenerationNodes []string `json:"rivals,omitempty"`
 	// LVMUnfiltered is set if the node has both OpenZFS and LVM, and LVM scans zvols.
 	LVMUnfiltered bool `json:"lvm_unfiltered,omitempty"`
 	// Containers is nil if the node did not check them.

@@ -118,7 +118,7 @@ func encoding(b *testing.B, v ha.View) func() {
 	}
 }
 
-func BenchmarkLook(b *testing.B) {
+func BenchmarkManagerStep(b *testing.B) {
 	for name, v := range map[string]ha.View{
 		"healthy": largeCluster(0), "maintenance": largeClusterInMaintenance(), "rules": largeClusterWithRules(b),
 	} {

@@ -61,7 +61,10 @@ func TestAnActionThatKeepsFailingBacksOffAndShowsItsError(t *testing.T) {
 		{"fence", isA[ha.FenceNode], die, "fencing n3 failed: injected failure", "vm:100 n1 started running"},
 		{"recover", isA[ha.Recover], die, "n1 failed: injected failure; recovery to n2 failed: injected failure", ""},
 		{"status", isA[ha.SetStatus], die, "", "vm:100 n1 started running"},
-		{"history", isA[ha.WriteHistory], func(s *testCluster) { s.resources[100] = pveconf.HAIgnored; s.die("n3") }, "", ""},
+		{"history", isA[ha.WriteHistory], func(s *testCluster) {
+			s.resources[100] = pveconf.HAIgnored
+			s.die("n3")
+		}, "", ""},
 		{
 			"register", isA[ha.RegisterGuest], func(s *testCluster) { s.store.set(model.ProtectedPrefix+"100", nil) },
 			"injected failure", "vm:100 n3 started running",
@@ -185,10 +188,14 @@ func TestAGuestThatOneTargetDeclinesGoesToTheNextAtOnce(t *testing.T) {
 
 func TestAGuestThatAllTargetsDeclineIsNeverStopped(t *testing.T) {
 	for name, cause := range map[string]func(*testCluster){
-		"maintenance": func(s *testCluster) { s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true}) },
-		"shutdown":    func(s *testCluster) { s.policy.Shutdown = ha.ShutdownMigrate; s.shutDown("n3", ha.NodeReboot) },
-		"rule":        func(s *testCluster) { s.setRules("node-affinity: home\n\tresources ct:100\n\tnodes n1,n2\n") },
-		"storage":     func(s *testCluster) { s.store.set(model.HAHealthPrefix+"n3", ha.NodeHealth{Lost: []string{"nas"}}) },
+		"maintenance": func(s *testCluster) {
+			s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
+		},
+		"shutdown": func(s *testCluster) { s.policy.Shutdown = ha.ShutdownMigrate; s.shutDown("n3", ha.NodeReboot) },
+		"rule":     func(s *testCluster) { s.setRules("node-affinity: home\n\tresources ct:100\n\tnodes n1,n2\n") },
+		"storage": func(s *testCluster) {
+			s.store.set(model.HAHealthPrefix+"n3", ha.NodeHealth{Lost: []string{"nas"}})
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := runningOn3(t, ha.KindContainer)

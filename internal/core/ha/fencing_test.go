@@ -328,7 +328,7 @@ func TestNewManagerWaitsOneLeaseAfterBlocklisting(t *testing.T) {
 	d.view("recover vm:100 n3→n1 [live 1001 conf 100 prot 200 node 1]")
 }
 
-func TestUnguardedGuestIsRecoveredAfterPowerOff(t *testing.T) {
+func TestGuestWithoutSelfFencingIsRecoveredAfterPowerOff(t *testing.T) {
 	d := fenceDialogue(t, bmc...)
 	// Without a protection record, the guest is not registered for self-fencing and may run after the lease expires.
 	delete(d.v.Protected, 100)

@@ -162,7 +162,7 @@ func TestManagerLeavesANodeWithoutHAGuestsAlone(t *testing.T) {
 	d.view()
 }
 
-func TestManagerReportsUnguardedGuest(t *testing.T) {
+func TestManagerReportsGuestWithoutSelfFencing(t *testing.T) {
 	d := newManagerDialogue(t)
 	d.guest(100, "n3", pveconf.HAStarted)
 	d.guest(101, "n3", pveconf.HAStarted)

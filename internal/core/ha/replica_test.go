@@ -82,7 +82,7 @@ func TestFailoverComparesReplicationState(t *testing.T) {
 	}
 }
 
-func TestReplicatedGuestIsGuarded(t *testing.T) {
+func TestReplicatedGuestIsRegisteredForSelfFencing(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.v.Guests[0].Local = "virtio0 is on storage tank, which is not shared"

@@ -70,7 +70,7 @@ func (d *workerDialogue) view(want ...string) {
 }
 
 // If nothing else changes, the worker gets a view only when it requests one.
-func TestWorkerGuardsGuestsAgainWhenTimedDisarmEnds(t *testing.T) {
+func TestWorkerRegistersGuestsWithGuardAgainWhenTimedDisarmEnds(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.setRunning(100)
@@ -169,7 +169,7 @@ func TestWorkerWritesFenceMarkersBeforeStart(t *testing.T) {
 	d.view("start vm:100 attempt 1 marker n2:5 marker n3:7")
 }
 
-func TestWorkerRestartsAGuestWhoseQEMUDiedAtOnce(t *testing.T) {
+func TestWorkerImmediatelyRestartsGuestWhoseQEMUDied(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	d.setRunning(100)
@@ -383,7 +383,7 @@ func TestWorkerLeavesAnIgnoredGuestAlone(t *testing.T) {
 	d.view()
 }
 
-func TestWorkerGuardsGuestBeforeStart(t *testing.T) {
+func TestWorkerRegistersGuestWithGuardBeforeStart(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	delete(d.v.Protected, 100)
@@ -394,7 +394,7 @@ func TestWorkerGuardsGuestBeforeStart(t *testing.T) {
 	d.view("start vm:100 attempt 1")
 }
 
-func TestWorkerGuardsRunningGuest(t *testing.T) {
+func TestWorkerRegistersRunningGuestWithGuard(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)
 	// it arrived by an offline migration
@@ -460,7 +460,7 @@ func TestWorkerRetriesRegistrationWithUnresponsiveGuard(t *testing.T) {
 	d.view()
 }
 
-func TestWorkerDoesNotGuardGuestTiedToNode(t *testing.T) {
+func TestWorkerDoesNotRegisterGuestTiedToNode(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.statuses = true
 	d.guest(100, pveconf.HAStarted)

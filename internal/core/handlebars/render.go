@@ -2,8 +2,9 @@
 // VE uses: paths, literals, subexpressions, comments, whitespace control, the blocks if, unless, each and with, and
 // that library's comparison helpers. It has no partials.
 //
-// Templates come from users and run in Sauh's daemon, so output, work and recursion are bounded, and the caller decides how
-// each value is encoded. The Go libraries offer neither. A value is never expanded again. Start reading with [Render].
+// Templates come from users and run in Sauh's daemon, so output, work and recursion are bounded, and the caller decides
+// how each value is encoded. The Go libraries offer neither. A value is never expanded again. Start reading with
+// [Render].
 package handlebars
 
 import (

@@ -465,7 +465,7 @@ func TestIOErrorIsNotAGuestFault(t *testing.T) {
 	wantCondition(t, g, Condition{})
 }
 
-func TestStorageIsInDoubtUnlessItResponds(t *testing.T) {
+func TestStorageIsUnconfirmedUnlessItResponds(t *testing.T) {
 	st := newFixture()
 	doubt := func(when string, want bool) {
 		t.Helper()
@@ -542,7 +542,7 @@ func TestPreviouslyLostStorageStartsAsReturning(t *testing.T) {
 	}
 }
 
-func TestUnprobedStorageIsInDoubtButNotLost(t *testing.T) {
+func TestUnprobedStorageIsUnconfirmedButNotLost(t *testing.T) {
 	st := newFixture()
 	st.probe("")
 	st.probe("input/output error")

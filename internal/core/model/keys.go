@@ -37,7 +37,7 @@ const (
 	ReplicationPrefix = "replication/"  // + id: ReplicationState
 	FailoverPrefix    = "failover/"     // + vmid + "/" + the lost node: Failover
 	// + vmid + "/" + the lost node: the configuration lines that a guest was recovered without
-	LeftPrefix = "left/"
+	LeftBehindPrefix = "left/"
 	// the plans of backup jobs and the nodes' progress; see agent/backup/backupjobs
 	BackupJobPrefix  = "backup-job/"
 	StorageUsePrefix = "storage-use/" // + name: the storages on which a node's tasks are creating volumes
@@ -90,7 +90,7 @@ func FailoverKey(id VMID, lost string) string { return FailoverPrefix + id.Strin
 
 // LeftBehindKey is the store key of the configuration lines that were dropped when a guest was recovered from a lost
 // node.
-func LeftKey(id VMID, lost string) string { return LeftPrefix + id.String() + "/" + lost }
+func LeftBehindKey(id VMID, lost string) string { return LeftBehindPrefix + id.String() + "/" + lost }
 
 // ParseFailoverKey is the inverse of FailoverKey; ok is false for other keys.
 func ParseFailoverKey(key string) (id VMID, lost string, ok bool) {

@@ -40,7 +40,7 @@ func verdictOn(id model.VMID, node string, down bool) doctor.Verdict {
 	return doctor.Verdict{SID: id.SID(), VMID: id, Node: node, Down: down, Reason: "why"}
 }
 
-func TestALossOfProtectionIsReportedOnceAndGrouped(t *testing.T) {
+func TestUnrecoverableGuestsAreReportedOnceAndGrouped(t *testing.T) {
 	both := []doctor.Verdict{verdictOn(100, "n1", false), verdictOn(101, "n2", false)}
 	w := newWatcher(t, both...)
 	w.expectNothingFor(30 * time.Second)

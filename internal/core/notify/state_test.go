@@ -126,7 +126,7 @@ func TestLosslessFailoverIsReportedAsLossless(t *testing.T) {
 	}
 }
 
-func TestADoubleRunIsReportedOnceUntilItIsAcknowledged(t *testing.T) {
+func TestGuestOnTwoNodesIsReportedOnceUntilAcknowledged(t *testing.T) {
 	const title = "Guest 100 ran on two nodes at the same time"
 	o, all, none := newObserver(t), func(string) bool { return true }, func(string) bool { return false }
 	alarms := map[string]Alarms{"n1": {100: "seen by n1"}, "n3": {100: "seen by n3"}}

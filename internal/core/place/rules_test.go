@@ -103,7 +103,9 @@ func TestRulesDetermineRecoveryTarget(t *testing.T) {
 			nodes, nodeAffinity("near1", "vm:100", "n2"), []place.Guest{guest(101, "n2", 16000)}, "n1", "",
 		},
 		"with its partners": {
-			nodes, keepTogether("with1", "vm:100,vm:101"), []place.Guest{ha(101, "n3"), ha(102, "n3"), ha(103, "n3")}, "n3", "",
+			nodes, keepTogether("with1", "vm:100,vm:101"),
+			[]place.Guest{ha(101, "n3"), ha(102, "n3"), ha(103, "n3")},
+			"n3", "",
 		},
 		"with most of its partners": {
 			nodes, keepTogether("with1", "vm:100,vm:101,vm:102,vm:103"),
@@ -148,7 +150,9 @@ func TestRulesDetermineRecoveryTarget(t *testing.T) {
 			"n3 hosts vm:102, and rule apart1 keeps the two guests apart",
 		},
 		"away from the partners of a guest that a partner must avoid": {
-			nodes, keepTogether("with1", "vm:100,vm:101") + keepTogether("with2", "vm:102,vm:103") + keepApart("apart1", "vm:101,vm:103"),
+			nodes,
+			keepTogether("with1", "vm:100,vm:101") + keepTogether("with2", "vm:102,vm:103") +
+				keepApart("apart1", "vm:101,vm:103"),
 			[]place.Guest{ha(102, "n1"), ha(104, "n2"), ha(105, "n2"), ha(106, "n3"), ha(107, "n3"), ha(108, "n3")},
 			"n2", "",
 		},
@@ -164,13 +168,15 @@ func TestRulesDetermineRecoveryTarget(t *testing.T) {
 		},
 		"the heavier soft rule wins": {
 			nodes,
-			keepApart("soft1", "vm:100,vm:101", "strict 0", "weight 5") + keepTogether("soft2", "vm:100,vm:101", "strict 0",
+			keepApart("soft1", "vm:100,vm:101", "strict 0", "weight 5") + keepTogether("soft2", "vm:100,vm:101",
+				"strict 0",
 				"weight 6"),
 			[]place.Guest{ha(101, "n3")},
 			"n3", "",
 		},
 		"violating a soft rule is better than no node": {
-			off("n2"), keepApart("soft1", "vm:100,vm:101", "strict 0") + nodeAffinity("near1", "vm:100", "n1", "strict 1"),
+			off("n2"),
+			keepApart("soft1", "vm:100,vm:101", "strict 0") + nodeAffinity("near1", "vm:100", "n1", "strict 1"),
 			[]place.Guest{ha(101, "n1")},
 			"n1", "",
 		},
@@ -199,18 +205,22 @@ func TestFailureDomainsAreKept(t *testing.T) {
 			keepApart("apart1", "vm:100,vm:101", "domain rack", "strict 0"), "n2", "n3", "",
 		},
 		"a partner counts too": {
-			keepTogether("with1", "vm:100,vm:102") + keepApart("apart1", "vm:102,vm:101", "domain rack"), "n1", "n3", "",
+			keepTogether("with1", "vm:100,vm:102") + keepApart("apart1", "vm:102,vm:101", "domain rack"), "n1", "n3",
+			"",
 		},
 		"a node without a label": {
-			keepApart("apart1", "vm:100,vm:101", "domain rack") + nodeAffinity("near1", "vm:100", "n2,n4", "strict 1"), "n1", "",
+			keepApart("apart1", "vm:100,vm:101", "domain rack") + nodeAffinity("near1", "vm:100", "n2,n4", "strict 1"),
+			"n1", "",
 			"n4 has no rack label, which rule apart1 requires",
 		},
 		"the rack is taken": {
-			keepApart("apart1", "vm:100,vm:101", "domain rack") + nodeAffinity("near1", "vm:100", "n2", "strict 1"), "n1", "",
+			keepApart("apart1", "vm:100,vm:101", "domain rack") + nodeAffinity("near1", "vm:100", "n2", "strict 1"),
+			"n1", "",
 			"n2 is in the same rack as a guest that rule apart1 keeps apart from this one",
 		},
 		"a different rack from its partners": {
-			keepTogether("with1", "vm:100,vm:101", "domain rack") + nodeAffinity("near1", "vm:100", "n3", "strict 1"), "n1", "",
+			keepTogether("with1", "vm:100,vm:101", "domain rack") + nodeAffinity("near1", "vm:100", "n3", "strict 1"),
+			"n1", "",
 			"n3 is in a different rack from the guests that rule with1 keeps together with this one",
 		},
 	}
@@ -300,7 +310,8 @@ func TestGuestStaysOnAllowedNode(t *testing.T) {
 			"",
 		},
 		"partners of an avoided guest cause no migration": {
-			keepTogether("with1", "vm:100,vm:101") + keepTogether("with2", "vm:102,vm:103") + keepApart("apart1", "vm:101,vm:103"),
+			keepTogether("with1", "vm:100,vm:101") + keepTogether("with2", "vm:102,vm:103") +
+				keepApart("apart1", "vm:101,vm:103"),
 			[]place.Guest{ha(100, "n1"), ha(102, "n1")},
 			"",
 		},
@@ -318,7 +329,8 @@ func TestGuestStaysOnAllowedNode(t *testing.T) {
 		},
 		// The other guests' targets count, so none moves to a node that it would have to leave again.
 		"cyclic preferences": {
-			nodeAffinity("near1", "vm:100", "n2") + nodeAffinity("near2", "vm:101", "n3") + nodeAffinity("near3", "vm:102", "n1") +
+			nodeAffinity("near1", "vm:100", "n2") + nodeAffinity("near2", "vm:101", "n3") +
+				nodeAffinity("near3", "vm:102", "n1") +
 				keepApart("apart1", "vm:100,vm:101,vm:102"),
 			[]place.Guest{ha(100, "n1"), ha(101, "n2"), ha(102, "n3")},
 			"",

@@ -104,7 +104,7 @@ func BenchmarkLoseARack(b *testing.B) {
 	inEachMode(b, 100, func(c place.Cluster) { place.WhatIf(c, rackOf(c)...) })
 }
 
-func BenchmarkLoseARackWithoutRoom(b *testing.B) {
+func BenchmarkLoseARackWithoutSpareCapacity(b *testing.B) {
 	c := largeCluster(b, place.Dynamic)
 	c.Memory.ReserveMiB = 1 << 20
 	lost := rackOf(c)

@@ -63,7 +63,8 @@ func callAllAccessors(g *pveconf.Guest) {
 
 func FuzzParseGuest(f *testing.F) {
 	for _, text := range []string{
-		webGuestFile, "", "memory: 512\n", "# x\n", "[a]\n[b]\nx", "cdrom: none\n", "name: a\r\ncores: 1\r\n", "net0: virtio\n",
+		webGuestFile, "", "memory: 512\n", "# x\n", "[a]\n[b]\nx", "cdrom: none\n", "name: a\r\ncores: 1\r\n",
+		"net0: virtio\n",
 		"[\n]",
 	} {
 		f.Add([]byte(text))
@@ -75,7 +76,7 @@ func FuzzParseGuest(f *testing.F) {
 }
 
 // This runs roundTrip on randomly mutated real files, without needing the fuzzer.
-func TestChangedFilesAreRefusedOrPrintedByteForByte(t *testing.T) {
+func TestMutatedFilesAreRefusedOrPrintedByteForByte(t *testing.T) {
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))

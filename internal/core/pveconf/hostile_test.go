@@ -54,7 +54,7 @@ func FuzzPropertyStrings(f *testing.F) {
 }
 
 // Any accepted cluster file is printed in a form that is accepted again.
-func FuzzFilesOfTheCluster(f *testing.F) {
+func FuzzClusterFiles(f *testing.F) {
 	for _, text := range []string{
 		storageCfg, resourcesCfg, "ha: shutdown_policy=migrate\ncrs: ha=static\n",
 		"node-affinity: a\n\tresources vm:100\n\tnodes n1:2,n2\n\tstrict 1\n",

@@ -9,7 +9,7 @@ type Loss struct {
 }
 
 // IgnoredGuestSettings returns the entries of [Unsupported] with their consequences.
-func Losses(g *Guest) []Loss {
+func IgnoredGuestSettings(g *Guest) []Loss {
 	var out []Loss
 	for _, what := range Unsupported(g) {
 		out = append(out, Loss{what, lossOf(KeysOf(g.Kind()), what)})

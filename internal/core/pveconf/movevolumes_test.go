@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-func TestLossesListsUnsupportedOptionsWithReasons(t *testing.T) {
+func TestIgnoredGuestSettingsHaveReasons(t *testing.T) {
 	g, err := pveconf.ParseGuest(
 		[]byte(
 			"hostpci0: 0000:01:00.0\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\nmemory: 512\nwings: 2\n",
@@ -23,7 +23,7 @@ func TestLossesListsUnsupportedOptionsWithReasons(t *testing.T) {
 		{What: "hostpci0", Why: "the host device is not passed through to the guest"},
 		{What: "wings", Why: "unknown option"},
 	}
-	if diff := cmp.Diff(want, pveconf.Losses(g)); diff != "" {
+	if diff := cmp.Diff(want, pveconf.IgnoredGuestSettings(g)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }

@@ -214,7 +214,7 @@ func TestTheTableSaysWhatTheSchemaSays(t *testing.T) {
 }
 
 // Every form (value syntax) that the schema tables name must be implemented, or its values would not be checked.
-func TestEveryFormOfTheTablesIsKnown(t *testing.T) {
+func TestEveryValueSyntaxInSchemaIsImplemented(t *testing.T) {
 	seen := func(path string, o option) {
 		if _, ok := formOf(o.form); o.form != "" && !ok {
 			t.Errorf("%s: nothing checks the form %s", path, o.form)

@@ -50,13 +50,13 @@ type HAResource struct {
 	Section Section
 }
 
-// HAAfter is a start dependency on a guest. If WaitForAgent is set, its QEMU guest agent must have responded; otherwise it
-// must have run for Delay.
+// HAAfter is a start dependency on a guest. If WaitForAgent is set, its QEMU guest agent must have responded; otherwise
+// it must have run for Delay.
 type HAAfter struct {
-	VMID    model.VMID
-	Kind    model.GuestKind // "" for a bare ID
-	Answers bool            `json:"Answers"`
-	Delay   time.Duration   // whole seconds; 0 with WaitForAgent
+	VMID         model.VMID
+	Kind         model.GuestKind // "" for a bare ID
+	WaitForAgent bool            `json:"Answers"`
+	Delay        time.Duration   // whole seconds; 0 with WaitForAgent
 }
 
 // SID is the guest's name as it was written: "vm:100", "ct:100" or "100".
@@ -70,7 +70,7 @@ func (a HAAfter) SID() string {
 // String is the form of the file: "vm:100:agent", "vm:100:30", or "vm:100" for no delay.
 func (a HAAfter) String() string {
 	switch {
-	case a.Answers:
+	case a.WaitForAgent:
 		return a.SID() + ":agent"
 	case a.Delay > 0:
 		return a.SID() + ":" + strconv.Itoa(int(a.Delay/time.Second))
@@ -201,7 +201,7 @@ func parseAfter(w string) (a HAAfter, ok bool) {
 		return a, false
 	}
 	if how == "agent" {
-		a.Answers = true
+		a.WaitForAgent = true
 	} else if has {
 		n, err := strconv.Atoi(how)
 		a.Delay = time.Duration(n) * time.Second

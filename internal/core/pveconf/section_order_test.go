@@ -18,7 +18,9 @@ func TestHAStartOrderRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := []pveconf.HAAfter{
-		{VMID: 101}, {VMID: 102, Kind: model.VM, Answers: true}, {VMID: 103, Kind: model.CT, Delay: 30 * time.Second},
+		{VMID: 101},
+		{VMID: 102, Kind: model.VM, WaitForAgent: true},
+		{VMID: 103, Kind: model.CT, Delay: 30 * time.Second},
 	}
 	if diff := cmp.Diff(want, all[0].After); diff != "" || all[0].Order != 5 ||
 		!cmp.Equal(all[0].ResetOn, []string{"panicked", "silent"}) {

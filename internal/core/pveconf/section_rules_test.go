@@ -224,7 +224,7 @@ memory-overcommit: 150,reserve=4096
 crs: ha=dynamic,ha-rebalance-on-start=1,ha-auto-rebalance=1,ha-auto-rebalance-threshold=20,ha-auto-rebalance-hold-duration=6
 `
 
-func TestTheDatacentersSettingsForHAAreRead(t *testing.T) {
+func TestParseDatacenterHASettings(t *testing.T) {
 	d, err := pveconf.ParseDatacenter([]byte(datacenterCfg))
 	if err != nil {
 		t.Fatal(err)

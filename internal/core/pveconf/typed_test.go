@@ -149,7 +149,9 @@ func TestWindowsGuestIsFullyParsed(t *testing.T) {
 	wantEqual(t, "CPU", pveconf.CPU{Type: "host", Flags: []string{
 		"+hv-evmcs", "+hv-tlbflush", "-pcid",
 	}, Hidden: true, HVVendorID: "proxmox", PhysBits: "host"}, g.CPU())
-	wantEqual(t, "Machine", pveconf.Machine{Type: "pc-q35-9.0", VIOMMU: "virtio", AWBits: 48, EnableS3: "0", EnableS4: "0"},
+	wantEqual(t, "Machine", pveconf.Machine{
+		Type: "pc-q35-9.0", VIOMMU: "virtio", AWBits: 48, EnableS3: "0", EnableS4: "0",
+	},
 		g.MachineOptions())
 	wantEqual(t, "Hotplug", []string{"disk", "network", "usb"}, g.Hotplug())
 	wantEqual(t, "BIOS", "ovmf", g.BIOS())

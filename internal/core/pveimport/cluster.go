@@ -107,7 +107,8 @@ func (c Cluster) annotateAccess(g *Guest) (pool string) {
 		switch f := strings.Split(line, ":"); {
 		case len(f) > 3 && f[0] == "pool" && lists(f[3], g.ID.String()):
 			pool = f[1]
-			g.addLoss("pool "+pool, fmt.Sprintf("create the pool, then run `pveum pool modify %s --vms %s`", pool, g.ID))
+			g.addLoss("pool "+pool,
+				fmt.Sprintf("create the pool, then run `pveum pool modify %s --vms %s`", pool, g.ID))
 			g.restorable(Setting{Kind: Pool, Name: pool})
 		case len(f) > 3 && f[0] == "acl" && lists(f[2], "/vms/"+g.ID.String()):
 			who = append(who, pveconf.SplitList(f[3])...)

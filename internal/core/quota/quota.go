@@ -169,7 +169,7 @@ type Change struct {
 }
 
 // Enforcer checks changes to guests against the limits of their pools.
-type Gate interface {
+type Enforcer interface {
 	// Check returns the error that Reserve would return now. It changes nothing.
 	Check(ctx context.Context, c Change) error
 	// Reserve counts a change against the limits until release is called, or returns model.ErrForbidden. Call it before

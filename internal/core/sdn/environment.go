@@ -12,7 +12,7 @@ import (
 
 // Environment is what a configuration is checked against: the cluster's nodes, and the networks, addresses and port
 // forwards that guests use.
-type World struct {
+type Environment struct {
 	// Hosts are the nodes that run guests.
 	Hosts      []string
 	Interfaces []Interface
@@ -37,7 +37,7 @@ type Attachment struct {
 }
 
 // overlap finds a network of a node that overlaps p, except those that the node has because of applied.
-func (w World) overlap(p netip.Prefix, applied Applied) (_ Interface, network netip.Prefix, found bool) {
+func (w Environment) overlap(p netip.Prefix, applied Applied) (_ Interface, network netip.Prefix, found bool) {
 	for _, i := range w.Interfaces {
 		for _, a := range i.Addresses {
 			ours := slices.ContainsFunc(applied.Networks, func(n Network) bool {
@@ -52,7 +52,7 @@ func (w World) overlap(p netip.Prefix, applied Applied) (_ Interface, network ne
 }
 
 // inUse reports what the change from old to next would take away from guests.
-func (w World) inUse(old, next Applied) (out []Problem) {
+func (w Environment) inUse(old, next Applied) (out []Problem) {
 	for _, was := range old.Networks {
 		report := func(key, format string, users []string) {
 			if len(users) > 0 {
@@ -74,7 +74,7 @@ func (w World) inUse(old, next Applied) (out []Problem) {
 	return out
 }
 
-func (w World) guestsOn(network string, matches func(Attachment) bool) (users []string) {
+func (w Environment) guestsOn(network string, matches func(Attachment) bool) (users []string) {
 	for _, a := range w.NICs {
 		if a.Network == network && matches(a) {
 			users = append(users, "guest "+a.VMID.String())
@@ -84,7 +84,7 @@ func (w World) guestsOn(network string, matches func(Attachment) bool) (users []
 }
 
 // stranded lists the addresses in use that are valid in the old network was, but not in its replacement n.
-func (w World) stranded(was, n Network) (users []string) {
+func (w Environment) stranded(was, n Network) (users []string) {
 	lost := func(a netip.Addr) bool { return was.CheckAddress(a) == nil && n.CheckAddress(a) != nil }
 	for _, a := range w.NICs {
 		if a.Network == was.Name && lost(a.Static) {
@@ -105,11 +105,11 @@ func (w World) stranded(was, n Network) (users []string) {
 }
 
 // attached distinguishes leases and forwards that are in use from those that the nodes have yet to delete.
-func (w World) attached(id model.VMID, network string) bool {
+func (w Environment) attached(id model.VMID, network string) bool {
 	return slices.ContainsFunc(w.NICs, func(a Attachment) bool { return a.VMID == id && a.Network == network })
 }
 
-func (w World) forwarded(network string) (users []string) {
+func (w Environment) forwarded(network string) (users []string) {
 	return w.guestsOn(network, func(a Attachment) bool {
 		return slices.ContainsFunc(w.Forwards, func(f Forward) bool { return f.VMID == a.VMID && f.Network == network })
 	})

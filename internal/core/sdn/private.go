@@ -33,7 +33,7 @@ func NumberedName(name string, number int) string {
 
 // CreatePrivate adds a VXLAN zone, a VNet of the same name and a subnet with DHCP, and puts them in force. Other
 // pending changes stay pending. If subnet is the zero value, it picks a free /24.
-func (s *State) CreatePrivate(w World, name string, subnet netip.Prefix, nat bool) error {
+func (s *State) CreatePrivate(w Environment, name string, subnet netip.Prefix, nat bool) error {
 	if err := CheckName("name", name); err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (f *Files) addPrivate(name string, tag int, subnet netip.Prefix, nat bool) 
 }
 
 // freeSubnet returns the zero value if there is none. It skips the low subnets, which sites tend to use themselves.
-func freeSubnet(w World, applied Applied, taken []Network) netip.Prefix {
+func freeSubnet(w Environment, applied Applied, taken []Network) netip.Prefix {
 	for _, block := range [][2]byte{{10, 100}, {10, 200}, {172, 29}, {192, 168}} {
 		for third := range 256 {
 			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{block[0], block[1], byte(third), 0}), 24)
@@ -106,7 +106,7 @@ func freeSubnet(w World, applied Applied, taken []Network) netip.Prefix {
 
 // DeleteNetwork removes a VNet that is in force, with its subnets and its pending changes. It also removes a zone of
 // the same name that has no other VNet. Other pending changes stay pending.
-func (s *State) DeleteNetwork(w World, name string) error {
+func (s *State) DeleteNetwork(w Environment, name string) error {
 	if _, ok := s.Applied.Network(name); !ok {
 		return NoNetwork(name)
 	}
@@ -139,7 +139,7 @@ func NoNetwork(name string) error {
 }
 
 // changeBoth makes the same edit in the running and in the pending files.
-func (s *State) changeBoth(w World, edit func(*Files) error) error {
+func (s *State) changeBoth(w Environment, edit func(*Files) error) error {
 	for _, f := range []*Files{&s.Running, &s.Pending} {
 		p, found, err := s.change(w, f, edit)
 		switch {

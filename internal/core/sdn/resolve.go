@@ -34,7 +34,7 @@ const nameRule = "is not a valid name; use 2 to 8 letters and digits, starting w
 
 // resolver turns the sections into networks. It continues after a problem, so that fixing one reveals no other.
 type resolver struct {
-	env      World
+	env      Environment
 	applied  Applied
 	problems []Problem
 	zones    map[string]Network
@@ -44,7 +44,7 @@ type resolver struct {
 
 // Resolve returns the networks that the files describe, and why they cannot replace applied. The networks are
 // meaningful only if there is no problem. The error is for a file that cannot be parsed.
-func Resolve(f Files, applied Applied, w World) (Applied, []Problem, error) {
+func Resolve(f Files, applied Applied, w Environment) (Applied, []Problem, error) {
 	r := &resolver{env: w, applied: applied, zones: map[string]Network{}}
 	for k, read := range []func(object){ZoneKind: r.zone, VNetKind: r.vnet, SubnetKind: r.subnet} {
 		file, err := f.Sections(Kind(k))
@@ -74,7 +74,8 @@ func CheckFile(k Kind, old, next []byte) error {
 	local := func(text []byte) []Problem {
 		var f Files
 		f[k] = string(text)
-		_, problems, _ := Resolve(f, Applied{}, World{}) // if the old file cannot be parsed, all problems count as new
+		// if the old file cannot be parsed, all problems count as new
+		_, problems, _ := Resolve(f, Applied{}, Environment{})
 		return slices.DeleteFunc(problems, func(p Problem) bool { return !p.Local })
 	}
 	if p, found := firstNew(local(old), local(next)); found {

@@ -34,7 +34,7 @@ func (s State) CheckLock(token string) error {
 }
 
 // Edit changes the object id of kind k in the pending files. It refuses a change that adds a problem.
-func (s *State) Edit(w World, k Kind, id string, edit func(*Files) error) error {
+func (s *State) Edit(w Environment, k Kind, id string, edit func(*Files) error) error {
 	p, found, err := s.change(w, &s.Pending, edit)
 	if found {
 		return p.refusal(k, id)
@@ -42,7 +42,7 @@ func (s *State) Edit(w World, k Kind, id string, edit func(*Files) error) error 
 	return err
 }
 
-func (s *State) change(w World, f *Files, edit func(*Files) error) (p Problem, found bool, err error) {
+func (s *State) change(w Environment, f *Files, edit func(*Files) error) (p Problem, found bool, err error) {
 	_, before, err := Resolve(*f, s.Applied, w)
 	if err != nil {
 		return p, false, err
@@ -56,7 +56,7 @@ func (s *State) change(w World, f *Files, edit func(*Files) error) (p Problem, f
 }
 
 // Apply puts the pending files in force, unless they have problems.
-func (s *State) Apply(w World) error {
+func (s *State) Apply(w Environment) error {
 	next, problems, err := Resolve(s.Pending, s.Applied, w)
 	if err != nil {
 		return err

@@ -26,8 +26,8 @@ func sampleFiles() sdn.Files {
 	}
 }
 
-func sampleEnvironment() sdn.World {
-	return sdn.World{Hosts: []string{"n1", "n2"}, Interfaces: []sdn.Interface{
+func sampleEnvironment() sdn.Environment {
+	return sdn.Environment{Hosts: []string{"n1", "n2"}, Interfaces: []sdn.Interface{
 		{Node: "n1", Name: "vmbr0", Addresses: []netip.Prefix{netip.MustParsePrefix("192.0.2.1/24")}},
 		{Node: "n2", Name: "eno2", Addresses: []netip.Prefix{netip.MustParsePrefix("10.100.0.2/24")}},
 	}}

@@ -220,8 +220,8 @@ func (p *Process) ThawFilesystems(ctx context.Context) error {
 	}
 }
 
-// thawAbandoned thaws the file systems that the agent (Sauh's per-node service) left frozen before its restart, in case the freezer's child
-// process was killed with it.
+// thawAbandoned thaws the file systems that the agent (Sauh's per-node service) left frozen before its restart, in case
+// the freezer's child process was killed with it.
 func (p *Process) thawAbandoned(ctx context.Context) {
 	done := make(chan struct{})
 	go func() { // it blocks while the storage daemon is frozen, at most until that exits

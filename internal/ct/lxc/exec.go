@@ -79,7 +79,8 @@ func (p *Process) Exec(ctx context.Context, c Command, stdin io.Reader, stdout, 
 	if err != nil {
 		return 0, err
 	}
-	const script = `echo 0 >/proc/self/oom_score_adj; exec "$0" "$@"` // do not inherit the Sauh node agent's OOM protection
+	// do not inherit the Sauh node agent's OOM protection
+	const script = `echo 0 >/proc/self/oom_score_adj; exec "$0" "$@"`
 	cmd := exec.CommandContext(ctx, "/bin/sh", append([]string{"-c", script}, argv...)...)
 	cmd.Dir, cmd.Env = "/", []string{"PATH=" + os.Getenv("PATH")}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}

@@ -38,9 +38,9 @@ type StartOptions struct {
 // Start runs a container, which outlives this process. cgroupDir must exist and belong only to this guest; it is never
 // created here. The NICs must exist. When Start returns, the container's init has been executed.
 //
-// Errors: model.ErrBusy (which is storage.ErrInUse) if the container is running or a volume is in use, storage.ErrUnreachable,
-// model.ErrInvalid, model.ErrNotFound and model.ErrUnavailable. After an error, only cgroupDir and an application's
-// output are left.
+// Errors: model.ErrBusy (which is storage.ErrInUse) if the container is running or a volume is in use,
+// storage.ErrUnreachable, model.ErrInvalid, model.ErrNotFound and model.ErrUnavailable. After an error, only cgroupDir
+// and an application's output are left.
 func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Process, error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

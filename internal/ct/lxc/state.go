@@ -17,7 +17,8 @@ import (
 // killTimeout bounds the wait for killed processes, which may be blocked on their storage.
 const killTimeout = 10 * time.Second
 
-// state is what a restarted agent (Sauh's per-node service) needs to adopt the container. Monitor is zero until the start is complete.
+// state is what a restarted agent (Sauh's per-node service) needs to adopt the container. Monitor is zero until the
+// start is complete.
 type state struct {
 	Spec    Spec            `json:"spec"`
 	BootID  string          `json:"boot_id"`

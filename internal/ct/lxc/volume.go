@@ -37,8 +37,8 @@ type VolumeOptions struct {
 // dir is a directory for runtime files. It is created if necessary and may be shared.
 //
 // If the result is nil, all writes have reached the storage. No mount, loop device or process remains, even if this
-// process is killed. When ctx ends, further I/O fails. Errors: storage.ErrInUse, storage.ErrNoSpace, storage.ErrUnreachable,
-// model.ErrNotFound, and model.ErrInvalid if the image has no usable file system.
+// process is killed. When ctx ends, further I/O fails. Errors: storage.ErrInUse, storage.ErrNoSpace,
+// storage.ErrUnreachable, model.ErrNotFound, and model.ErrInvalid if the image has no usable file system.
 func WithVolume(ctx context.Context, dir string, img Image, o VolumeOptions, f func(root *os.File) error) error {
 	return withMount(ctx, volumeExport(dir, "volume", img, o.ReadOnly), o.Format, func(_, root *os.File) error {
 		return f(root)

@@ -258,7 +258,8 @@ func TestAnAddressWithoutEffectIsReported(t *testing.T) {
 			networkdDir + "eth0.network.d/a.conf": "", networkdDir + "05-sauh-eth0.network.d/b.conf": "",
 		}), eth0},
 	} {
-		if notes := newContainer(t, c.content).configureLog(Settings{NICs: []NIC{c.nic}}); !strings.Contains(notes, c.want) {
+		if notes := newContainer(t, c.content).configureLog(Settings{NICs: []NIC{c.nic}}); !strings.Contains(notes,
+			c.want) {
 			t.Errorf("got %q, want %q", notes, c.want)
 		}
 	}

@@ -2,8 +2,8 @@
 // export, it keeps many requests in flight, and it holds a request that fails: it repeats the request until the storage
 // is back, so that the file system above never sees the error.
 //
-// The server is a process of its own, because it must outlive the agent (Sauh's per-node service) and be frozen with its container. Start reading
-// with [Command] and [Add].
+// The server is a process of its own, because it must outlive the agent (Sauh's per-node service) and be frozen with
+// its container. Start reading with [Command] and [Add].
 package volumeserver
 
 import (

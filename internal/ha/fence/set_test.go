@@ -350,8 +350,9 @@ func TestFenceTests(t *testing.T) {
 	}{
 		{name: "a node that is on", bmc: fakeBMC{id: uuid, power: core.On}, aliveFor: time.Hour},
 		{
-			name: "a BMC that reports a running node as off", bmc: fakeBMC{id: uuid, power: core.Off}, aliveFor: time.Hour,
-			failed: errBroken,
+			name: "a BMC that reports a running node as off", bmc: fakeBMC{id: uuid, power: core.Off},
+			aliveFor: time.Hour,
+			failed:   errBroken,
 		},
 		{
 			name: "BMC of another machine", bmc: fakeBMC{id: other, power: core.On}, aliveFor: time.Hour,
@@ -360,12 +361,14 @@ func TestFenceTests(t *testing.T) {
 		{name: "a hung BMC", bmc: fakeBMC{id: uuid, power: core.On, delay: time.Hour}, failed: fence.ErrTimeout},
 		{name: "switched", bmc: fakeBMC{id: uuid, power: core.On, offAfter: 2 * s}, switching: true, aliveFor: 2 * s},
 		{
-			name: "powered off, but reported early", bmc: fakeBMC{id: uuid, power: core.On, offAfter: s}, switching: true,
-			aliveFor: 2 * s, early: true,
+			name: "powered off, but reported early", bmc: fakeBMC{id: uuid, power: core.On, offAfter: s},
+			switching: true,
+			aliveFor:  2 * s, early: true,
 		},
 		{
-			name: "reported off, but keeps running", bmc: fakeBMC{id: uuid, power: core.On, offAfter: s}, switching: true,
-			aliveFor: time.Hour, failed: core.ErrAlive,
+			name: "reported off, but keeps running", bmc: fakeBMC{id: uuid, power: core.On, offAfter: s},
+			switching: true,
+			aliveFor:  time.Hour, failed: core.ErrAlive,
 		},
 		{
 			name: "does not power off", bmc: fakeBMC{id: uuid, power: core.On, offAfter: time.Hour}, switching: true,

@@ -184,7 +184,7 @@ func TestFailingStorageIsLost(t *testing.T) {
 	})
 }
 
-func TestInconclusiveProbeLeavesStorageDoubtful(t *testing.T) {
+func TestInconclusiveProbeLeavesStorageUnconfirmed(t *testing.T) {
 	runNode(t, func(w *world, n *Node) {
 		w.result["nas"] = fmt.Errorf("%w: no memory", core.ErrNotProbed)
 		n.Set([]Target{{Name: "nas"}}, nil)

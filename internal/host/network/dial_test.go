@@ -59,7 +59,9 @@ func TestDialerUsesFirstRespondingAddress(t *testing.T) {
 		"the first is dead":  {map[string]hostBehavior{"a": {after: -1}, "b": {}}, "b", 200 * time.Millisecond},
 		"the first refuses":  {map[string]hostBehavior{"a": {err: refused}, "b": {}}, "b", 0},
 		"the first is slow": {
-			map[string]hostBehavior{"a": {after: 250 * time.Millisecond}, "b": {after: -1}}, "a", 250 * time.Millisecond,
+			map[string]hostBehavior{"a": {after: 250 * time.Millisecond}, "b": {after: -1}},
+			"a",
+			250 * time.Millisecond,
 		},
 		"the second overtakes the first": {
 			map[string]hostBehavior{"a": {after: 900 * time.Millisecond}, "b": {after: 100 * time.Millisecond}},

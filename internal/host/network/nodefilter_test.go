@@ -133,7 +133,8 @@ func TestLoggedPacketsNameTheirGuestOrNode(t *testing.T) {
 			`DPT=22$`: r.other.reaches(r.guest, 22),
 		`^100 4 tap100i0-OUT .* DROP: OUT=tap100i0 SRC=10.0.0.1 DST=10.0.0.2 .* ` +
 			`DPT=80$`: r.guest.reaches(r.other, 80),
-		`^0 3 host-IN .* DROP: IN=vmbr0 SRC=10.0.0.2 DST=10.0.0.9 LEN=84 PROTO=ICMP TYPE=8 CODE=0$`: r.other.pings(&testHost{
+		`^0 3 host-IN .* DROP: IN=vmbr0 SRC=10.0.0.2 DST=10.0.0.9 LEN=84 PROTO=ICMP TYPE=8 ` +
+			`CODE=0$`: r.other.pings(&testHost{
 			t: t, ip: node.ip, work: r.other.work, // the node's thread is busy reading the log
 		}),
 	} {

@@ -239,7 +239,8 @@ func TestBridgedPacketsDoNotOpenTheNodesFirewall(t *testing.T) {
 	for cluster, from := range map[string]string{"": "10.0.0.3:5000", enabled: "10.0.0.3:5001"} {
 		r.set(cluster, enabled)
 		r.want("a packet that a rule accepts", reaches(nodeMAC, "10.0.0.3:1"), true)
-		r.want("a packet with the node's address", r.unfiltered.delivers(r.other, otherMAC, udp("10.0.0.9:53", from)), true)
+		r.want("a packet with the node's address", r.unfiltered.delivers(r.other, otherMAC, udp("10.0.0.9:53", from)),
+			true)
 		r.want("the reply to it", reaches(nodeMAC, from), false)
 		r.want("the reply as a broadcast", reaches(everyMAC, from), false)
 	}

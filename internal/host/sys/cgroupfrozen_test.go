@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestAGroupWithKernelThreadsIsFrozenOnlyWhenEveryOtherThreadIs(t *testing.T) {
+func TestCgroupWithKernelThreadsIsFrozenOnceUserThreadsAre(t *testing.T) {
 	proc := t.TempDir()
 	const user, kernel = " S 1 2 3 0 -1 4194368 0", " S 2 0 0 0 -1 2129984 0"
 	for id, files := range map[string][2]string{

@@ -79,7 +79,9 @@ func (w *wizard) managementNetwork(ctx context.Context) error {
 		}
 		p.Mgmt.NIC = nic
 		err = w.ask(ctx, page{title: title, text: text}, w.t("Next"),
-			field{label: w.t("Address"), value: &w.address, accept: w.acceptIfUnused(ctx, title, &p.Mgmt, p.SetAddress)},
+			field{
+				label: w.t("Address"), value: &w.address, accept: w.acceptIfUnused(ctx, title, &p.Mgmt, p.SetAddress),
+			},
 			field{label: w.t("Gateway"), value: &w.gateway, accept: p.SetGateway},
 			field{label: w.t("DNS server"), value: &w.dns, accept: p.SetDNS})
 		if !errors.Is(err, errBack) {

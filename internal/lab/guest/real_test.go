@@ -259,7 +259,9 @@ func TestRealProbeGuestRespondsFailsAndIsReset(t *testing.T) {
 		t.Errorf("%q %v", s, err)
 	}
 
-	r.await("the watcher has its first response", func() bool { return r.hasCondition(health.Condition{AgentReady: true}) })
+	r.await("the watcher has its first response", func() bool {
+		return r.hasCondition(health.Condition{AgentReady: true})
+	})
 
 	r.request("/agent?silent=1")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)

@@ -74,11 +74,14 @@ func TestReplicaKeepsOldSyncPointUntilDeleted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	wantLineage(t, d, storage.Lineage{Replica: true, Marks: []storage.Mark{syncPoint("a"), syncPoint("b"), syncPoint("c")}})
+	wantLineage(t, d, storage.Lineage{
+		Replica: true, Marks: []storage.Mark{syncPoint("a"), syncPoint("b"), syncPoint("c")},
+	})
 	if got := content(t, at); !bytes.Equal(got, []byte{1, 0, 0, 0}) {
 		t.Errorf("the image has %v", got)
 	}
-	if err := d.ReceiveInto(t.Context(), replicaID, changeStream(t, "b", "d", 2, 3)); !errors.Is(err, model.ErrConflict) {
+	if err := d.ReceiveInto(t.Context(), replicaID,
+		changeStream(t, "b", "d", 2, 3)); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("changes for another base: %v", err)
 	}
 	if err := d.DeleteSnapshot(t.Context(), replicaID, syncPoint("a").Snapshot); err != nil {
@@ -95,7 +98,8 @@ func TestReplicaKeepsOldSyncPointUntilDeleted(t *testing.T) {
 	if got := content(t, at); !bytes.Equal(got, []byte{1, 2, 0, 0}) {
 		t.Errorf("the guest has %v", got)
 	}
-	if err := d.ReceiveInto(t.Context(), replicaID, changeStream(t, "b", "c", 2, 3)); !errors.Is(err, model.ErrConflict) {
+	if err := d.ReceiveInto(t.Context(), replicaID,
+		changeStream(t, "b", "c", 2, 3)); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("a guest's own volume was changed: %v", err)
 	}
 	if err := d.Delete(t.Context(), replicaID); err != nil {

@@ -1,4 +1,5 @@
-// Package imagesource reads image sources and downloads their images. It needs no agent (Sauh's per-node service) and no storage:
+// Package imagesource reads image sources and downloads their images. It needs no agent (Sauh's per-node service) and
+// no storage:
 //
 //	c := imagesource.Client{Dir: dir}
 //	image, err := c.Find(ctx, catalog.Builtin(), "ubuntu:24.04", catalog.VM) // catalog.Image

@@ -104,7 +104,8 @@ func TestAFailedHandshakeNamesTheCauseAndClosesTheConnection(t *testing.T) {
 		"no size":                 {script(handshakeUntilGo(), optionReply(optGo, repAck)), "valid size"},
 		"negative size":           {script(handshakeUntilGo(), sizeInfo(1<<63)), "valid size"},
 		"huge reply": {
-			script(handshakeUntilGo(), wire(uint64(magicOptReply), uint32(optGo), uint32(repInfo), uint32(1<<20))), "too long",
+			script(handshakeUntilGo(), wire(uint64(magicOptReply), uint32(optGo), uint32(repInfo), uint32(1<<20))),
+			"too long",
 		},
 		"endless replies": {script(handshakeUntilGo(), bytes.Repeat(optionReply(optGo, repInfo), 1000)), "too long"},
 	} {
@@ -225,7 +226,7 @@ func TestCancellationEndsAHandshakeWithAnUnresponsiveServer(t *testing.T) {
 	})
 }
 
-func TestBreakEndsARequestToAnUnresponsiveServer(t *testing.T) {
+func TestAbortEndsARequestToAnUnresponsiveServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		client, server := net.Pipe()
 		go func() { _, _ = io.Copy(io.Discard, server) }()

@@ -27,7 +27,8 @@ func (j *job) failOver(at int64) string {
 
 func TestASetAsideDiskSharesItsBlocksWithTheReplica(t *testing.T) {
 	j, ctx := newJob(t), t.Context()
-	must(t, qemuIO(t, j.source, replicatedVolume, "write -P 1 0 8M"), j.source.Snapshot(ctx, replicatedVolume, "unreplicated"))
+	must(t, qemuIO(t, j.source, replicatedVolume, "write -P 1 0 8M"),
+		j.source.Snapshot(ctx, replicatedVolume, "unreplicated"))
 	j.wantSync(true, 1)
 	j.write(2)
 	kept := j.failOver(7)
@@ -75,7 +76,8 @@ func TestSetAsideDisksCanBeDeletedInAnyOrder(t *testing.T) {
 	if have := j.snapshotNames(j.source); have != "old 100-0 " {
 		t.Errorf("without its set-aside disk, the volume has the snapshots %q", have)
 	}
-	must(t, j.target.Delete(ctx, replicatedVolume), j.target.Delete(ctx, kept[0]), qemuIO(t, j.target, kept[2], "read -P 6 0 1M"))
+	must(t, j.target.Delete(ctx, replicatedVolume), j.target.Delete(ctx, kept[0]),
+		qemuIO(t, j.target, kept[2], "read -P 6 0 1M"))
 	must(t, j.target.Delete(ctx, kept[2]))
 	if left := testutil.Value(j.target.listDatasets(ctx))(t); len(left) != 1 {
 		t.Errorf("left over: %+v", left)

@@ -183,7 +183,8 @@ func TestEachTargetHasItsOwnCommonSnapshot(t *testing.T) {
 
 	// Removing one job does not affect the other.
 	must(t, one.cycle().DeleteSnapshots(t.Context()), one.Prune(t.Context(), 100, snapsync.Retention{Job: one.id}))
-	if left, err := one.target.List(t.Context()); err != nil || len(left) != 0 || two.snapshotNames(two.source) != "100-1 " {
+	if left, err := one.target.List(t.Context()); err != nil || len(left) != 0 ||
+		two.snapshotNames(two.source) != "100-1 " {
 		t.Errorf("a removed job leaves %v on the target, and snapshots of the jobs %s on the source: %v",
 			left, two.snapshotNames(two.source), err)
 	}
@@ -208,7 +209,8 @@ func TestManuallyReplacedReplicaIsNotAnIncrementalBase(t *testing.T) {
 	_, err := other.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
 	must(t, err, qemuIO(t, other, replicatedVolume, "write -P 7 0 8M"),
 		other.Snapshot(t.Context(), replicatedVolume, j.newest(j.source)))
-	must(t, j.target.Delete(t.Context(), replicatedVolume), replicate(t, other, j.target, replicatedVolume, "", j.newest(j.source)))
+	must(t, j.target.Delete(t.Context(), replicatedVolume),
+		replicate(t, other, j.target, replicatedVolume, "", j.newest(j.source)))
 	j.write(2)
 	j.wantSync(true, 2)
 	must(t, qemuIO(t, j.target, replicatedVolume, "read -P 0 1M 7M"))
@@ -240,7 +242,8 @@ func TestRolledBackDiskIsReplicated(t *testing.T) {
 	must(t, j.source.Rollback(ctx, replicatedVolume, "young")) // newer than the common snapshot, which still exists
 	j.wantSync(false, 3)
 
-	for _, snapshot := range []string{"young", j.newest(j.source)} { // delete the newer snapshots, as the Sauh node agent does
+	// delete the newer snapshots, as the Sauh node agent does
+	for _, snapshot := range []string{"young", j.newest(j.source)} {
 		must(t, j.source.DeleteSnapshot(ctx, replicatedVolume, snapshot))
 	}
 	must(t, j.source.Rollback(ctx, replicatedVolume, "old"))
@@ -320,7 +323,8 @@ func TestFullTargetKeepsItsReplica(t *testing.T) {
 		}
 		j.wantReplicaPattern(1)
 	}
-	if here, remote := j.snapshotNames(j.source), j.snapshotNames(j.target); here != "100-0 100-0 " || remote != "100-0 " {
+	if here, remote := j.snapshotNames(j.source), j.snapshotNames(j.target); here != "100-0 100-0 " ||
+		remote != "100-0 " {
 		t.Errorf("after two failures, the source has snapshots of the jobs %s and the target of %s", here, remote)
 	}
 	must(t, command("zfs", "set", "quota=none", j.target.cfg.Pool))
@@ -362,7 +366,8 @@ func TestAReplicaCanBeRolledBackToTheGuestsSnapshots(t *testing.T) {
 	must(t, j.source.DeleteSnapshot(ctx, replicatedVolume, "two"))
 	snapshot("two", 5)
 	j.wantSync(false, 6)
-	must(t, j.source.DeleteSnapshot(ctx, replicatedVolume, j.newest(j.source)), j.source.Rollback(ctx, replicatedVolume, "two"))
+	must(t, j.source.DeleteSnapshot(ctx, replicatedVolume, j.newest(j.source)),
+		j.source.Rollback(ctx, replicatedVolume, "two"))
 	j.wantSync(false, 5)
 	if remote := j.snapshotNames(j.target); remote != "one two 100-0 " {
 		t.Errorf("the replica has the snapshots %s", remote)

@@ -38,12 +38,12 @@ type openZFS struct {
 }
 
 type zvol struct {
-	Props map[string]string
-	Data  []byte // of a snapshot
-	Snaps []*zvol
-	Books []*zvol
-	Name  string // of a snapshot or bookmark
-	part  *stream
+	Props     map[string]string
+	Data      []byte // of a snapshot
+	Snaps     []*zvol
+	Bookmarks []*zvol
+	Name      string // of a snapshot or bookmark
+	part      *stream
 }
 
 func find(all []*zvol, name string) int {
@@ -106,7 +106,7 @@ func (z *openZFS) do(in io.Reader, out io.Writer, verb string, args []string, na
 		for _, s := range v.Snaps {
 			fmt.Fprintln(out, strings.Join(s.row(name+"@"+s.Name, columns), "\t"))
 		}
-		for _, s := range v.Books {
+		for _, s := range v.Bookmarks {
 			if strings.Contains(line, "bookmark") {
 				fmt.Fprintln(out, strings.Join(s.row(name+"#"+s.Name, columns), "\t"))
 			}

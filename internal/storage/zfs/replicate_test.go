@@ -102,7 +102,8 @@ func TestVolumeIsReplicatedInBothDirections(t *testing.T) {
 		t.Error("the former primary volume was written although it is now a replica")
 	}
 	must(t, source.Promote(ctx, id), qemuIO(t, source, id, "write -P 70 0 1M"), source.Snapshot(ctx, id, "home"))
-	must(t, target.Demote(ctx, id, "on"), replicate(t, source, target, id, "on", "home"), qemuIO(t, target, id, "read -P 70 0 1M"))
+	must(t, target.Demote(ctx, id, "on"), replicate(t, source, target, id, "on", "home"),
+		qemuIO(t, target, id, "read -P 70 0 1M"))
 	must(t, source.Delete(ctx, id), target.Delete(ctx, id))
 }
 

@@ -229,7 +229,8 @@ func TestEncryptedVolumeIsSentRaw(t *testing.T) {
 	}
 	must(t, qemuIO(t, source, disk, "write -P 2 0 4M"), source.Snapshot(ctx, disk, "two"))
 	must(t, target.ReceiveInto(ctx, disk, resumeStream(t, source, sendInterrupted(t, source, target, "one", "two"))))
-	must(t, target.Promote(ctx, disk), command("zfs", "load-key", "-L", "file://"+key, target.fullName("vm-100-disk-0")))
+	must(t, target.Promote(ctx, disk),
+		command("zfs", "load-key", "-L", "file://"+key, target.fullName("vm-100-disk-0")))
 	must(t, qemuIO(t, target, disk, "read -P 2 0 4M"), qemuIO(t, target, disk, "write -P 3 0 4M"))
 
 	var wire bytes.Buffer // the whole volume goes to another node

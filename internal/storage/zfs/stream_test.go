@@ -24,7 +24,7 @@ func (z *openZFS) send(out io.Writer, args []string, volume string, s *zvol) str
 	from := ""
 	if i := slices.Index(args, "-i"); i >= 0 {
 		v, kind, name := z.zvols[volume], args[i+1][:1], args[i+1][1:]
-		among := map[string][]*zvol{"@": v.Snaps, "#": v.Books}[kind]
+		among := map[string][]*zvol{"@": v.Snaps, "#": v.Bookmarks}[kind]
 		at := find(among, name)
 		if at < 0 {
 			return fmt.Sprintf("cannot open '%s%s': dataset does not exist", volume, args[i+1])
@@ -133,13 +133,13 @@ func (z *openZFS) abort(name string) {
 func (z *openZFS) bookmark(verb string, args []string, name string) string {
 	volume, bookmark, _ := strings.Cut(name, "#")
 	v := z.zvols[volume]
-	at := find(v.Books, bookmark)
+	at := find(v.Bookmarks, bookmark)
 	switch {
 	case verb == "destroy" && at >= 0:
-		v.Books = slices.Delete(v.Books, at, at+1)
+		v.Bookmarks = slices.Delete(v.Bookmarks, at, at+1)
 	case verb == "bookmark" && at < 0:
 		_, snapshot, _ := strings.Cut(args[0], "@")
-		v.Books = append(v.Books, &zvol{Name: bookmark, Props: v.Snaps[find(v.Snaps, snapshot)].Props})
+		v.Bookmarks = append(v.Bookmarks, &zvol{Name: bookmark, Props: v.Snaps[find(v.Snaps, snapshot)].Props})
 	default:
 		return fmt.Sprintf("cannot %s '%s'", verb, name)
 	}

@@ -1,8 +1,8 @@
 // Package block controls the block jobs, dirty bitmaps and NBD server of a QEMU process or a storage daemon. No other
 // package sends those commands.
 //
-// It keeps no state: everything is in QEMU, so a restarted agent (Sauh's per-node service) can continue or clean up. It does not decide which
-// operation may use a disk; agent/protocol/arbiter does.
+// It keeps no state: everything is in QEMU, so a restarted agent (Sauh's per-node service) can continue or clean up. It
+// does not decide which operation may use a disk; agent/protocol/arbiter does.
 //
 // Invariant: a mirror that becomes ready has every write of the guest, on every QEMU version. Start reading with
 // [Monitor.StartMirrors].

@@ -75,7 +75,7 @@ func TestDIMMSizeGrowsWithMemory(t *testing.T) {
 	}
 }
 
-func TestCheckSizesRejectsInvalidSizes(t *testing.T) {
+func TestCheckCPUsAndMemoryRejectsInvalidSizes(t *testing.T) {
 	for text, want := range map[string]string{
 		"vcpus: 3\ncores: 2\n":                        "vcpus: 3 vCPUs exceed the maximum of 2",
 		hotplugConfig + "memory: 512\n":               "512 MiB is below the minimum: use 1024 or more",

@@ -7,8 +7,8 @@ import (
 )
 
 // ShareCPU changes the CPU limit and weight of a running guest, in the units of [Spec], and records them in the state
-// file for a restarted agent (Sauh's per-node service) and for migration targets. On error the guest keeps its previous values. Without the cpu
-// controller it returns fs.ErrNotExist.
+// file for a restarted agent (Sauh's per-node service) and for migration targets. On error the guest keeps its previous
+// values. Without the cpu controller it returns fs.ErrNotExist.
 func (p *Process) ShareCPU(limit float64, units int64) error {
 	now, group := p.Spec(), sys.Cgroup(p.facts.Cgroup)
 	err := shareCPU(group, limit, units)

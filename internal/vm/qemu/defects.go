@@ -80,7 +80,8 @@ func (p *Process) pauseForFirstIOLimit(ctx context.Context, now, next Spec, id s
 	return errors.Join(err, p.endLimitPause(context.WithoutCancel(ctx)))
 }
 
-// endLimitPause resumes a guest that pauseForFirstIOLimit has paused, even before a restart of the agent (Sauh's per-node service).
+// endLimitPause resumes a guest that pauseForFirstIOLimit has paused, even before a restart of the agent (Sauh's
+// per-node service).
 func (p *Process) endLimitPause(ctx context.Context) error {
 	if !p.state().LimitPaused {
 		return nil

@@ -10,8 +10,8 @@ import (
 )
 
 // RunHelper starts this executable with args as a helper of the guest. The helper runs as the guest's user and in its
-// cgroup, so it is frozen and killed with the guest and outlives the agent (Sauh's per-node service). It inherits files from descriptor 3 on. Its
-// output is discarded.
+// cgroup, so it is frozen and killed with the guest and outlives the agent (Sauh's per-node service). It inherits files
+// from descriptor 3 on. Its output is discarded.
 func (p *Process) RunHelper(files []*os.File, args ...string) error {
 	return runHelper(p.Spec(), p.facts.Cgroup, files, args...)
 }

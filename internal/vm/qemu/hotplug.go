@@ -347,9 +347,9 @@ func (p *Process) changeMedium(ctx context.Context, d Disk) error {
 	return p.apply(ctx, steps)
 }
 
-// Reconcile makes the VM and its Spec agree. It finishes or rolls back a change that a killed agent (Sauh's per-node service) began, and removes
-// the backends of devices that the guest released late. It never plugs a device. It returns *DeviceNotReleasedError or
-// the errors of Execute.
+// Reconcile makes the VM and its Spec agree. It finishes or rolls back a change that a killed agent (Sauh's per-node
+// service) began, and removes the backends of devices that the guest released late. It never plugs a device. It returns
+// *DeviceNotReleasedError or the errors of Execute.
 func (p *Process) Reconcile(ctx context.Context) error {
 	present, err := p.devices(ctx)
 	if err != nil {

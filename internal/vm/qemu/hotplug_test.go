@@ -33,7 +33,8 @@ func extraDisk(id, path string) Disk {
 	}
 }
 
-// After a change, the VM equals a freshly started one, and a restarted agent (Sauh's per-node service) knows the plugged devices.
+// After a change, the VM equals a freshly started one, and a restarted agent (Sauh's per-node service) knows the
+// plugged devices.
 func TestDiskAndNICHotplug(t *testing.T) {
 	b := newTestbed(t)
 	s := b.spec(100)

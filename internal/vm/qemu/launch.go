@@ -22,8 +22,8 @@ import (
 // maxOutput is how many bytes of QEMU's output are kept.
 const maxOutput = 64 << 10
 
-// child is a QEMU process that this agent (Sauh's per-node service) started. If the agent restarts, it adopts the process, but is no longer its
-// parent.
+// child is a QEMU process that this agent (Sauh's per-node service) started. If the agent restarts, it adopts the
+// process, but is no longer its parent.
 type child struct {
 	cmd *exec.Cmd
 	tpm *exec.Cmd // nil for a guest without one

@@ -11,8 +11,8 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// Move is a live move of a disk to another image. It is stored in the state file, so that a restarted agent (Sauh's per-node service) can finish
-// or undo it.
+// Move is a live move of a disk to another image. It is stored in the state file, so that a restarted agent (Sauh's
+// per-node service) can finish or undo it.
 type Move struct {
 	// To is the disk after the move.
 	To Disk `json:"to"`

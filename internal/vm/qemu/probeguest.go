@@ -122,8 +122,8 @@ func probeCommand(ctx context.Context, accel, disk, steps string) *exec.Cmd {
 		"-blockdev", asJSON(Argument{{"driver", "file"}, {"node-name", "disk"}, {"filename", disk}}),
 		"-blockdev", asJSON(Argument{{"driver", "raw"}, {"node-name", "fmt"}, {"file", "disk"}}),
 		"-device", "virtio-blk-pci,drive=fmt,bootindex=1")
-	// The probe dies with the agent (Sauh's per-node service). In its own session it has a guest's scheduling weight: in the agent's (see
-	// sys.SetSessionNice), a spinning probe would starve the guests.
+	// The probe dies with the agent (Sauh's per-node service). In its own session it has a guest's scheduling weight:
+	// in the agent's (see sys.SetSessionNice), a spinning probe would starve the guests.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 	return cmd
 }

@@ -189,7 +189,7 @@ func TestAStartedGuestIsDetachedAndInItsCgroup(t *testing.T) {
 	}
 }
 
-func TestAFreshAgentAdoptsARunningGuest(t *testing.T) {
+func TestRestartedAgentAdoptsRunningGuest(t *testing.T) {
 	b := newTestbed(t)
 	old := b.start(t, b.spec(100))
 	pid, spec, facts := old.PID(), old.Spec(), old.Facts()

@@ -231,9 +231,9 @@ func List(runDir string) ([]model.VMID, error) {
 	return ids, nil
 }
 
-// Adopt finds the QEMU process of a guest after a restart of the agent (Sauh's per-node service). It does not use QMP, so it also works on a
-// frozen guest. If the guest is not running, Adopt kills the leftovers of an interrupted start, removes the files and
-// the cgroup, and returns model.ErrNotFound.
+// Adopt finds the QEMU process of a guest after a restart of the agent (Sauh's per-node service). It does not use QMP,
+// so it also works on a frozen guest. If the guest is not running, Adopt kills the leftovers of an interrupted start,
+// removes the files and the cgroup, and returns model.ErrNotFound.
 func Adopt(ctx context.Context, runDir string, id model.VMID) (*Process, error) {
 	if _, err := os.Stat(filepath.Join(runDir, id.String()+"."+suffixState)); errors.Is(err, fs.ErrNotExist) {
 		return nil, notRunning(id)

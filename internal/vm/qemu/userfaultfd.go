@@ -47,7 +47,8 @@ func withDeviceOwner(path string, user uint32, f func() error) error {
 	return errors.Join(f(), dev.Chown(0, -1), dev.Chmod(info.Mode())) // an owner can change the mode
 }
 
-// reclaimDevice takes a device back from a guest's user, who keeps it if the agent (Sauh's per-node service) is killed during [withDeviceOwner].
+// reclaimDevice takes a device back from a guest's user, who keeps it if the agent (Sauh's per-node service) is killed
+// during [withDeviceOwner].
 func reclaimDevice(path string) {
 	dev, err := os.Open(path)
 	if err != nil {

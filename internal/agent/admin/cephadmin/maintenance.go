@@ -71,9 +71,9 @@ func scrub(ctx context.Context, runCeph cephRunner, id int, deep bool) error {
 	return err
 }
 
-// CephObjection implements api.CephMaintenance. It returns the reason why Ceph considers it unsafe to stop or destroy a
-// daemon, or "".
-func (c *Service) CephObjection(ctx context.Context, action, kind, id string) (string, error) {
+// CephUnsafeReason implements api.CephMaintenance. It returns the reason why Ceph considers it unsafe to stop or
+// destroy a daemon, or "".
+func (c *Service) CephUnsafeReason(ctx context.Context, action, kind, id string) (string, error) {
 	objection, err := ceph.CheckSafety(ctx, daemons.Ask, action, kind, id)
 	if err != nil {
 		return "", model.Errorf(model.ErrUnavailable, "query Ceph: %v", err)

@@ -84,7 +84,7 @@ func nameGuests(ids []string) string {
 }
 
 func guestIssues(g state.Guest) (out []doctor.Issue) {
-	for _, loss := range pveconf.Losses(g.Config) {
+	for _, loss := range pveconf.IgnoredGuestSettings(g.Config) {
 		out = append(out, doctor.Issue{Code: doctor.SettingIgnored, Text: loss.Warning()})
 	}
 	for _, err := range g.Config.SSHKeyProblems() {

@@ -269,7 +269,8 @@ func TestABadChangeIsRolledBackAndStaysStaged(t *testing.T) {
 				t.Errorf("got %v, want %s", err, want)
 			}
 			config, _ := n.NetworkConfig()
-			if _, active := n.activeFor(); active || n.outage > tc.limit || n.saved() != original || config.Changes == "" {
+			if _, active := n.activeFor(); active || n.outage > tc.limit || n.saved() != original ||
+				config.Changes == "" {
 				t.Errorf("%s: active %v for %v, saved %q, staged %q", want, active, n.outage, n.saved(), config.Changes)
 			}
 		})

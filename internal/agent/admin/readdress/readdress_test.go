@@ -102,10 +102,13 @@ func (n *node) start() {
 	n.stop()
 	n.Service = readdress.New(readdress.Deps{
 		Node: "n1", Paths: n.paths, Log: slog.New(slog.DiscardHandler), Store: n, Cache: n.cache, Machine: n,
-		Online:      func(string) bool { return !n.env().offline },
-		Tasks:       func(context.Context) ([]model.Task, error) { return n.env().tasks, nil },
-		Certify:     func(a []string) error { n.editEnv(func(w *environment) { w.Certified = a }); return nil },
-		Redirect:    func(_ string, a []string) error { n.editEnv(func(w *environment) { w.Redirected = a }); return nil },
+		Online:  func(string) bool { return !n.env().offline },
+		Tasks:   func(context.Context) ([]model.Task, error) { return n.env().tasks, nil },
+		Certify: func(a []string) error { n.editEnv(func(w *environment) { w.Certified = a }); return nil },
+		Redirect: func(_ string, a []string) error {
+			n.editEnv(func(w *environment) { w.Redirected = a })
+			return nil
+		},
 		CephClients: func(time.Time) bool { return n.env().cephClients },
 		Restart:     func() { n.editEnv(func(w *environment) { w.Restarts++ }) },
 	})

@@ -57,8 +57,9 @@ type Watcher struct {
 	pollInFlight  sync.Map // the storages with a poll in progress
 	writtenFences sync.Map // the fence markers (like SBD's poison pills) that this agent has written
 
-	mu                 sync.Mutex
-	claimSeenSince     map[string]time.Time // by storage: since when the generation's unsettled marker was in every read
+	mu sync.Mutex
+	// by storage: since when the generation's unsettled marker was in every read
+	claimSeenSince     map[string]time.Time
 	settled            map[string]bool
 	inOtherGenerations []model.Node // the records of the nodes that ran in another generation at the last poll
 }
@@ -212,7 +213,7 @@ func (w *Watcher) pollNodes(ctx context.Context, nodes []model.Node) {
 
 // NodesInOtherGenerations lists the nodes that ran as members of another generation at the last poll, and have not
 // joined since.
-func (w *Watcher) Rivals() (names []string) {
+func (w *Watcher) NodesInOtherGenerations() (names []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, n := range w.inOtherGenerations {

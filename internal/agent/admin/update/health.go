@@ -146,7 +146,7 @@ func (n *Node) cephObstacle(ctx context.Context) string {
 		if d.Kind == "mon" && !slices.Contains(st.Quorum, d.ID) {
 			return "Ceph's monitor " + d.ID + " is not in the quorum; see 'sauh ceph status'"
 		}
-		why, err := n.d.Ceph.CephObjection(ctx, "stop", d.Kind, d.ID)
+		why, err := n.d.Ceph.CephUnsafeReason(ctx, "stop", d.Kind, d.ID)
 		if err != nil {
 			return "Ceph's state is unknown: " + err.Error()
 		}

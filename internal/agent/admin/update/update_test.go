@@ -434,7 +434,8 @@ func TestHADoesNotRestartAVMWithoutConsent(t *testing.T) {
 		}
 	})
 	c.start(rollout.UpdateOptions{})
-	if u := c.awaitEnd(rollout.Failed); !strings.Contains(u.Error, "HA would restart it") || c.history() != "n2 download" {
+	if u := c.awaitEnd(rollout.Failed); !strings.Contains(u.Error, "HA would restart it") ||
+		c.history() != "n2 download" {
 		t.Errorf("the error is %q, after %s", u.Error, c.history())
 	}
 	testutil.Must(t, c.admin.ResumeUpdate(t.Context(), true))

@@ -95,7 +95,9 @@ func (sc *scenario) failNode(n *clustertest.Node) {
 	prediction, all := sc.predict(n), sc.priorStates()
 	n.PowerOff()
 	sc.Await(recoveryLimit, func() bool {
-		return !slices.ContainsFunc(all, func(b priorState) bool { return prediction[b.sid()].To != "" && b.runsOn() == "" })
+		return !slices.ContainsFunc(all, func(b priorState) bool {
+			return prediction[b.sid()].To != "" && b.runsOn() == ""
+		})
 	})
 	sc.Wait(stayDownPeriod)
 	now := sc.check(n, false)
@@ -252,7 +254,8 @@ func TestManualFailoverStartsGuestOrChangesNothing(t *testing.T) {
 		sc.Wait(stayDownPeriod)
 		for _, b := range all {
 			if b.runsOn() != b.ranOn {
-				sc.fail(b.guest, "ran on %q, and runs on %q after the return of %s", b.ranOn, b.runsOn(), sc.victim.Name)
+				sc.fail(b.guest, "ran on %q, and runs on %q after the return of %s",
+					b.ranOn, b.runsOn(), sc.victim.Name)
 			}
 		}
 	})

@@ -87,7 +87,8 @@ func (ss scenarios) forEach(t *testing.T, test func(*scenario)) {
 func (sc *scenario) populate(managed int) {
 	for i := range guestsPerCluster {
 		g := &guest{
-			c: sc.Cluster, id: model.VMID(1000 + i), rand: rand.New(rand.NewPCG(sc.rand.Uint64(), 0)), atRisk: sc.lowMemory,
+			c: sc.Cluster, id: model.VMID(1000 + i), rand: rand.New(rand.NewPCG(sc.rand.Uint64(), 0)),
+			atRisk: sc.lowMemory,
 		}
 		g.kind = pick(g.rand, model.VM, model.VM, model.CT)
 		g.layout = pick(g.rand, onShared, onShared, onShared, onShared, onLocal, onLocal, synchronous, synchronous,

@@ -170,9 +170,9 @@ func (r cephCluster) ScrubCephOSD(_ context.Context, id int, deep bool) error {
 	return r.n.record("Ceph.ScrubCephOSD", "%d deep=%v", id, deep)
 }
 
-// CephObjection implements api.CephMaintenance. It reports that daemons are safe to stop, but not to destroy.
-func (r cephCluster) CephObjection(_ context.Context, action, kind, id string) (string, error) {
-	err := r.n.record("Ceph.CephObjection", "%s %s %s", action, kind, id)
+// CephUnsafeReason implements api.CephMaintenance. It reports that daemons are safe to stop, but not to destroy.
+func (r cephCluster) CephUnsafeReason(_ context.Context, action, kind, id string) (string, error) {
+	err := r.n.record("Ceph.CephUnsafeReason", "%s %s %s", action, kind, id)
 	if action == "destroy" {
 		return "OSD(s) " + id + " have 32 pgs currently mapped to them.", err
 	}

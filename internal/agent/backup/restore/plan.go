@@ -226,7 +226,7 @@ func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) err
 	for _, problem := range provision.Problems(ctx, j.conf) {
 		j.warn("correct this setting after the restore: %s", problem)
 	}
-	for _, loss := range slices.Concat(pveconf.Losses(j.conf), pveconf.Unmet(j.conf)) {
+	for _, loss := range slices.Concat(pveconf.IgnoredGuestSettings(j.conf), pveconf.Unmet(j.conf)) {
 		j.note("%s", loss.Warning())
 	}
 	s.warnOfDuplicateMACs(j)

@@ -255,7 +255,7 @@ func (s *Sessions) save(ctx context.Context) error {
 
 // WithRevocations returns a store in which a transaction that deletes or disables a user, or changes a password, also
 // ends that user's sessions. All changes to users must be written through it.
-func (s *Sessions) Guard(st store.Store) store.Store { return revokingStore{st, s} }
+func (s *Sessions) WithRevocations(st store.Store) store.Store { return revokingStore{st, s} }
 
 type revokingStore struct {
 	store.Store

@@ -68,7 +68,7 @@ func newTwoNodes(t *testing.T) *twoNodes {
 	sessions := accounts.NewSessions(accounts.SessionsDeps{
 		Node: "n2", Log: log, Store: p.Other, Cache: cache, Shadow: new(accounts.Shadow),
 	})
-	p.other = accounts.New(accounts.Deps{Store: sessions.Guard(p.Other), Cache: cache, Sessions: sessions})
+	p.other = accounts.New(accounts.Deps{Store: sessions.WithRevocations(p.Other), Cache: cache, Sessions: sessions})
 
 	b1 := p.Member.Backend
 	b2 := b1

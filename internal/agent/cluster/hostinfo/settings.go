@@ -91,11 +91,11 @@ func (s Settings) Certificate() (*x509.Certificate, error) {
 	return certs.LoadCert(s.Paths.NodeCert())
 }
 
-// OwnCertificate implements api.HostSettings.
-func (s Settings) OwnCertificate() *x509.Certificate { return s.Own.Leaf() }
+// CustomCertificate implements api.HostSettings.
+func (s Settings) CustomCertificate() *x509.Certificate { return s.Own.Leaf() }
 
-// SetOwnCertificate implements api.HostSettings.
-func (s Settings) SetOwnCertificate(chain, key string) error {
+// SetCustomCertificate implements api.HostSettings.
+func (s Settings) SetCustomCertificate(chain, key string) error {
 	chainPEM, err1 := textfile.Clean([]byte(chain))
 	keyPEM, err2 := textfile.Clean([]byte(key))
 	if err := cmp.Or(err1, err2); err != nil {
@@ -109,5 +109,5 @@ func (s Settings) SetOwnCertificate(chain, key string) error {
 	return err
 }
 
-// RemoveOwnCertificate implements api.HostSettings.
-func (s Settings) RemoveOwnCertificate() error { return s.Own.Remove() }
+// RemoveCustomCertificate implements api.HostSettings.
+func (s Settings) RemoveCustomCertificate() error { return s.Own.Remove() }

@@ -41,7 +41,7 @@ type Deps struct {
 	Storages *storages.Service
 }
 
-// Service implements api.Quotas, and quota.Gate, through which operations check and reserve their usage.
+// Service implements api.Quotas, and quota.Enforcer, through which operations check and reserve their usage.
 type Service struct {
 	Deps
 
@@ -103,13 +103,13 @@ func (s *Service) CapsCores(id model.VMID, pool string) bool {
 	return c.IsLimited(cmp.Or(pool, c.PoolOf(id)), quota.Cores)
 }
 
-// Check implements quota.Gate.
+// Check implements quota.Enforcer.
 func (s *Service) Check(ctx context.Context, c quota.Change) error {
 	_, err := s.admit(ctx, &request{Change: c})
 	return err
 }
 
-// Reserve implements quota.Gate.
+// Reserve implements quota.Enforcer.
 func (s *Service) Reserve(ctx context.Context, c quota.Change) (release func(), err error) {
 	r := &request{Change: c, key: claimPrefix + s.Node + "/" + rand.Text()}
 	s.setHeld(r.key, true)

@@ -129,7 +129,9 @@ func TestPoolAtQuotaRejectsAllGrowthWithoutLeftovers(t *testing.T) {
 	n.wantRefusal("create", cores, func() error { return n.create(101, "class", "sockets", "2") })
 	n.wantRefusal("create with a disk", disk, func() error { return n.create(101, "class", "scsi0", eighth) })
 	n.wantRefusal("create from an image", disk, func() error { return n.create(101, "class", "scsi0", image) })
-	n.wantRefusal("more memory", "memory: 64.0 MiB of 256.0 MiB", func() error { return n.Set("", "", "memory", "257") })
+	n.wantRefusal("more memory", "memory: 64.0 MiB of 256.0 MiB", func() error {
+		return n.Set("", "", "memory", "257")
+	})
 	n.wantRefusal("default memory", "memory", func() error { return n.Set("", "memory") })
 	n.wantRefusal("new disk", disk, func() error { return n.Set("", "", "scsi1", eighth) })
 	n.wantRefusal("replaced disk", disk, func() error { return n.Set("", "", "scsi0", eighth) })
@@ -154,8 +156,12 @@ func TestPoolAtQuotaRejectsAllGrowthWithoutLeftovers(t *testing.T) {
 		return n.write(file, strings.Replace(n.Get(model.ConfigPrefix+file), "cores: 2", "cores: 4", 1))
 	})
 	testutil.Must(t, n.join(102, "class"))
-	n.wantRefusal("new guest file", cores, func() error { return n.write(model.GuestConfigPath("n1", 102), "cores: 2\n") })
-	n.wantRefusal("import", cores, func() error { return n.Member.Importer.ImportGuest(ctx, 102, []byte("cores: 2\n")) })
+	n.wantRefusal("new guest file", cores, func() error {
+		return n.write(model.GuestConfigPath("n1", 102), "cores: 2\n")
+	})
+	n.wantRefusal("import", cores, func() error {
+		return n.Member.Importer.ImportGuest(ctx, 102, []byte("cores: 2\n"))
+	})
 	n.wantRefusal("create outside the pool", "(/vms/101, VM.Allocate)", func() error {
 		return n.run(n.Member.Backend.Guests.Create(api.WithUser(ctx, "ada@pve"), request(101, "")))
 	})

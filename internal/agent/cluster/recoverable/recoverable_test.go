@@ -109,7 +109,8 @@ func TestChangesThatPreventReplicaFailoverAreRefused(t *testing.T) {
 		"replication remove 100-0 => virtio0",
 		"replication remove 100-0 --force => virtio0",
 	)
-	newReplicatedFixture(t, "\tmode sync\n").wantRefusals("vm set 100 --scsi1 own:0.01,cache=unsafe => job 100-0 .*cache=unsafe")
+	newReplicatedFixture(t,
+		"\tmode sync\n").wantRefusals("vm set 100 --scsi1 own:0.01,cache=unsafe => job 100-0 .*cache=unsafe")
 }
 
 // newZoneFixture has a guest in the network dmz, which n1 and n2 have on their vmbr0.

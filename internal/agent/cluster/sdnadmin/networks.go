@@ -40,7 +40,7 @@ func (s *Service) Networks() []api.GuestNetwork {
 
 // CreateNetwork implements api.GuestNetworks.
 func (s *Service) CreateNetwork(ctx context.Context, r api.NetworkRequest) (api.GuestNetwork, error) {
-	_, err := s.changeIn(ctx, "create network "+r.Name, "", func(u *update, w sdn.World) error {
+	_, err := s.changeIn(ctx, "create network "+r.Name, "", func(u *update, w sdn.Environment) error {
 		u.apply = true
 		return u.CreatePrivate(w, r.Name, r.Subnet, !r.NoNAT)
 	})
@@ -56,7 +56,7 @@ func (s *Service) CreateNetwork(ctx context.Context, r api.NetworkRequest) (api.
 
 // DeleteNetwork implements api.GuestNetworks.
 func (s *Service) DeleteNetwork(ctx context.Context, name string) error {
-	_, err := s.changeIn(ctx, "delete network "+name, "", func(u *update, w sdn.World) error {
+	_, err := s.changeIn(ctx, "delete network "+name, "", func(u *update, w sdn.Environment) error {
 		n, _ := u.Applied.Network(name)
 		if err := u.DeleteNetwork(w, name); err != nil {
 			return err

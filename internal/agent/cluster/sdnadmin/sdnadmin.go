@@ -140,14 +140,16 @@ func (u *update) transaction(old sdn.State) (store.Txn, error) {
 }
 
 // changeIn is [Service.change] for a change that requires the token of the SDN lock, and is validated against the
-// cluster's nodes, interfaces and guests (sdn.World).
-func (s *Service) changeIn(ctx context.Context, what, token string, f func(*update, sdn.World) error) (int64, error) {
+// cluster's nodes, interfaces and guests (sdn.Environment).
+func (s *Service) changeIn(
+	ctx context.Context, what, token string, f func(*update, sdn.Environment) error,
+) (int64, error) {
 	interfaces := s.interfaces(ctx)
 	return s.change(ctx, what, func(u *update) error {
 		if err := u.CheckLock(token); err != nil {
 			return err
 		}
-		w := s.worldIn(u.snap)
+		w := s.environmentIn(u.snap)
 		w.Interfaces = interfaces
 		return f(u, w)
 	})
@@ -155,7 +157,7 @@ func (s *Service) changeIn(ctx context.Context, what, token string, f func(*upda
 
 // EditSDN implements api.SDN.
 func (s *Service) EditSDN(ctx context.Context, token string, k sdn.Kind, id string, edit func(*sdn.Files) error) error {
-	_, err := s.changeIn(ctx, "update "+k.File(), token, func(u *update, w sdn.World) error {
+	_, err := s.changeIn(ctx, "update "+k.File(), token, func(u *update, w sdn.Environment) error {
 		return u.Edit(w, k, id, edit)
 	})
 	return err
@@ -163,7 +165,7 @@ func (s *Service) EditSDN(ctx context.Context, token string, k sdn.Kind, id stri
 
 // ApplySDN implements api.SDN.
 func (s *Service) ApplySDN(ctx context.Context, token string, unlock bool) (string, error) {
-	revision, err := s.changeIn(ctx, "apply the SDN configuration", token, func(u *update, w sdn.World) error {
+	revision, err := s.changeIn(ctx, "apply the SDN configuration", token, func(u *update, w sdn.Environment) error {
 		if u.apply = true; unlock {
 			u.Lock = ""
 		}
@@ -220,7 +222,7 @@ func (s *Service) SDNProblems() ([]sdn.Problem, error) {
 	if err != nil || st.Pending == st.Running {
 		return nil, err
 	}
-	_, problems, err := sdn.Resolve(st.Pending, st.Applied, s.worldIn(snap))
+	_, problems, err := sdn.Resolve(st.Pending, st.Applied, s.environmentIn(snap))
 	return problems, err
 }
 

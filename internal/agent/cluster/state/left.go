@@ -41,7 +41,7 @@ func RecordLeft(
 	if len(lines) == 0 {
 		return nil
 	}
-	key := model.LeftKey(id, node)
+	key := model.LeftBehindKey(id, node)
 	record, err := Read(ctx, st, key)
 	if err != nil {
 		return err
@@ -80,7 +80,7 @@ func LeftVolume(value string) string {
 
 // LeftBy returns the configuration lines that a guest has left behind in recoveries, by node and key; see [RecordLeft].
 func LeftBy(s storecache.Snapshot, id model.VMID) map[string]map[string]string {
-	records, _ := storecache.List[map[string]string](s, model.LeftKey(id, "")) // damaged ones are logged
+	records, _ := storecache.List[map[string]string](s, model.LeftBehindKey(id, "")) // damaged ones are logged
 	out := map[string]map[string]string{}
 	for node, r := range records {
 		out[node] = r.Value

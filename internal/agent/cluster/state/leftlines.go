@@ -63,7 +63,7 @@ func LeftDiskNumber(s storecache.Snapshot, id model.VMID, n int) bool {
 
 // DropLeft adds to txn the removal of some lines from the records of what a guest has left behind.
 func DropLeft(ctx context.Context, st store.Store, txn *store.Txn, id model.VMID, drop func(LeftLine) bool) error {
-	prefix := model.LeftKey(id, "")
+	prefix := model.LeftBehindKey(id, "")
 	records, _, err := st.List(ctx, prefix, store.Linearizable)
 	for _, kv := range records {
 		var lines map[string]string

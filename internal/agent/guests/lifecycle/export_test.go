@@ -22,7 +22,7 @@ func (o *Power) ShutdownTimeout(id model.VMID, requested time.Duration, fallback
 	return o.shutdownTimeout(id, requested, fallback)
 }
 
-type Planned = startPlan
+type StartPlan = startPlan
 
 var StartInOrder = startInOrder
 

@@ -79,7 +79,7 @@ func TestHAStartOmitsSettingsThatWouldMakeItFail(t *testing.T) {
 			if got := n.Get(model.GuestConfigKey("n1", 200)); got != tt.want || warned == (tt.want == "memory: 64\n") {
 				t.Errorf("warned: %v; the configuration is %q, want %q", warned, got, tt.want)
 			}
-			if got := n.Get(model.LeftKey(200, "n1")); !strings.Contains(got, tt.left) ||
+			if got := n.Get(model.LeftBehindKey(200, "n1")); !strings.Contains(got, tt.left) ||
 				(got == "") != (tt.left == "") {
 				t.Errorf("the leftover record is %q, want %q", got, tt.left)
 			}

@@ -340,7 +340,7 @@ func TestStartUsesEpochFromBeforeOwnershipCheck(t *testing.T) {
 	testutil.Must(t, err)
 	plan, err := n.Member.Runtime.Plan(t.Context(), 100, conf, o.Storages, nil)
 	testutil.Must(t, err)
-	_ = n.Member.Starter.Launch(t.Context(), 100, lifecycle.Planned{Config: conf, Plan: plan}, o,
+	_ = n.Member.Starter.Launch(t.Context(), 100, lifecycle.StartPlan{Config: conf, Plan: plan}, o,
 		guest.Term{Epoch: epoch, Valid: ok}, t.Logf)
 	if got := g.Calls("protect")[0].Group.Epoch; got != 3 {
 		t.Errorf("the guest was registered with the guard under epoch %d, want 3, which the guard refuses", got)

@@ -76,7 +76,7 @@ func ownsMember(n model.Node, x etcd.Member) bool {
 func (m *Service) sweepKeys(ctx context.Context) error {
 	snap := m.Cache.Snapshot()
 	var t store.Txn
-	for _, prefix := range append(model.NodeStateKeys(""), model.LeftPrefix) {
+	for _, prefix := range append(model.NodeStateKeys(""), model.LeftBehindPrefix) {
 		for kv := range snap.All(prefix) {
 			record := store.Cond{Key: model.NodePrefix + kv.Key[strings.LastIndex(kv.Key, "/")+1:]}
 			if _, exists := snap.Get(record.Key); exists || len(t.Then) == sweepBatch {

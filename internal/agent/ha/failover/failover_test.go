@@ -257,7 +257,7 @@ func TestGuestWithoutReplicasReturnsToItsNode(t *testing.T) {
 	if got := n.Get(model.ProtectedPrefix + "300"); !strings.Contains(got, "n2") {
 		t.Errorf("the protection record is %s", got)
 	}
-	if got := n.Get(model.LeftKey(300, "n2")); got != "" {
+	if got := n.Get(model.LeftBehindKey(300, "n2")); got != "" {
 		t.Errorf("the guest has all its disks back, but the leftover record is %s", got)
 	}
 }
@@ -478,7 +478,7 @@ func TestAGuestOnSharedStorageIsRecoveredWithoutItsUnusedLocalVolume(t *testing.
 	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "virtio0: nas:300/vm-300-disk-0.raw\n" {
 		t.Errorf("the configuration is %q", got)
 	}
-	if got := n.Get(model.LeftKey(300, "n2")); !strings.Contains(got, "tank:vm-300-disk-0") {
+	if got := n.Get(model.LeftBehindKey(300, "n2")); !strings.Contains(got, "tank:vm-300-disk-0") {
 		t.Errorf("the leftover record is %q", got)
 	}
 }
@@ -486,10 +486,10 @@ func TestAGuestOnSharedStorageIsRecoveredWithoutItsUnusedLocalVolume(t *testing.
 func TestSecondFailoverKeepsRecordOfVolumesLeftByFirst(t *testing.T) {
 	n, _, _ := agenttest.NewFailoverNode(t)
 	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
-	n.Put(model.LeftKey(300, "n2"), `{"ide2":"own:iso/old.iso,media=cdrom","unused0":"tank:vm-300-disk-5"}`)
+	n.Put(model.LeftBehindKey(300, "n2"), `{"ide2":"own:iso/old.iso,media=cdrom","unused0":"tank:vm-300-disk-5"}`)
 	testutil.Must(t, n.Failover(api.FailoverRequest{}))
 	want := `{"ide2":"own:iso/x.iso,media=cdrom","unused0":"tank:vm-300-disk-7","unused1":"tank:vm-300-disk-5"}`
-	if got := n.Get(model.LeftKey(300, "n2")); got != want {
+	if got := n.Get(model.LeftBehindKey(300, "n2")); got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
@@ -502,7 +502,7 @@ func TestAGuestWithoutAJobFailsOverWithoutItsLocalDataDiskOnRequest(t *testing.T
 	n.Put(model.GuestConfigKey("n2", 300), "virtio0: nas:300/vm-300-disk-0.raw\nvirtio1: tank:vm-300-disk-0\n")
 	testutil.WantErrorWith(t, n.Failover(api.FailoverRequest{}), model.ErrInvalid, "--accept-loss")
 	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true}))
-	if got := n.Get(model.LeftKey(300, "n2")); got != `{"virtio1":"tank:vm-300-disk-0"}` {
+	if got := n.Get(model.LeftBehindKey(300, "n2")); got != `{"virtio1":"tank:vm-300-disk-0"}` {
 		t.Errorf("the leftover record is %q", got)
 	}
 }

@@ -45,7 +45,7 @@ func checkDependency(a pveconf.HAAfter, on pveconf.HAResource) error {
 		return model.Invalidf("after", "%s", pveconf.WrongKind(a.VMID, on.Kind()))
 	case on.Kind() != model.CT:
 		return nil
-	case a.Answers:
+	case a.WaitForAgent:
 		return model.Invalidf("after", "%s has no guest agent; use %[1]s:30 to wait until it has run for 30 s",
 			on.SID())
 	}

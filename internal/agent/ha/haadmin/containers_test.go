@@ -100,7 +100,8 @@ func TestAContainerThatBypassesItsStorageDaemonIsTiedToItsNode(t *testing.T) {
 func TestHAAddDoesNotSuggestReplicatingAHostDisk(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	n.Put(model.GuestConfigKey("n1", 300), "scsi1: /dev/sdb\n")
-	wantInvalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:300"}), "sid", 0, "remove the setting")
+	wantInvalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:300"}), "sid", 0,
+		"remove the setting")
 }
 
 func TestStaleCTResourceDoesNotApplyToVMWithSameID(t *testing.T) {

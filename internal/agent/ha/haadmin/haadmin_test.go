@@ -134,7 +134,8 @@ func TestConflictingRuleIsRefusedWithMinimalSet(t *testing.T) {
 	testutil.Must(t, add("resource-affinity", "apart", set("resources", "vm:100,vm:101", "affinity", "negative")))
 	testutil.Must(t, add("node-affinity", "other", set("resources", "vm:102", "nodes", "n1")))
 	before := n.Get(state.HARulesKey)
-	wantInvalid(t, add("resource-affinity", "together", set("resources", "vm:100,vm:101,vm:102", "affinity", "positive")),
+	wantInvalid(t,
+		add("resource-affinity", "together", set("resources", "vm:100,vm:101,vm:102", "affinity", "positive")),
 		"rule", 0, "apart and together conflict")
 	wantInvalid(t, add("resource-affinity", "lonely", set("resources", "vm:100", "affinity", "positive")), "rule", 0,
 		"rule lonely is invalid: it contains only")
@@ -513,12 +514,14 @@ func TestFenceMethodsAreValidatedBeforeTheyAreSaved(t *testing.T) {
 	testutil.Must(t, f.SetFenceMethod(t.Context(), api.Section{Type: "ipmi", ID: "bmc"}, good, "hush"))
 	before := n.Get(state.FenceCfgKey)
 	n.Sync()
-	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "ipmi", ID: "two"}, set("node", "n2", "address", "a b"),
-		""), "address", 0, "address")
+	wantInvalid(t,
+		f.SetFenceMethod(t.Context(), api.Section{Type: "ipmi", ID: "two"}, set("node", "n2", "address", "a b"),
+			""), "address", 0, "address")
 	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("node", "n9"), ""), "node", 0, "n9")
 	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{ID: "bmc"}, set("storages", "nas"), ""), "storages", 0,
 		"not a valid option")
-	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "redfish", ID: "bmc"}, set("timeout", "5"), ""), "type",
+	wantInvalid(t, f.SetFenceMethod(t.Context(), api.Section{Type: "redfish", ID: "bmc"}, set("timeout", "5"), ""),
+		"type",
 		0, "ipmi")
 	wantInvalid(t, f.SetFenceFile(t.Context(), "ipmi: bmc\n\tnode n2\n\taddress a b\n", ""), "address", 3, "address")
 	wantInvalid(t, f.SetFenceFile(t.Context(), "\n\napc: pdu\n\tnode n2\n", ""), "type", 3, "apc",
@@ -591,7 +594,8 @@ func TestFenceMethodAndPasswordAreSavedAtomically(t *testing.T) {
 	wantInvalid(t, f.SetFenceMethod(t.Context(), two, set("timeout", "20"), "a\nb"), "secret", 0)
 	wantInvalid(t, f.SetFenceMethod(t.Context(), two, set("timeout", "20"), "\n"), "secret", 0)
 	wantInvalid(t, f.SetFenceMethod(t.Context(), two, set("address", "a b"), "new"), "address", 0, "address")
-	wantInvalid(t, f.SetFenceMethod(t.Context(), two, set("password-file", "priv/fence/other"), "new"), "password-file", 0)
+	wantInvalid(t, f.SetFenceMethod(t.Context(), two, set("password-file", "priv/fence/other"), "new"), "password-file",
+		0)
 	if n.Get(state.FenceCfgKey) != before || n.Get(haadmin.FenceSecretKey+"two") != "hush\n" || len(writes) != 1 {
 		t.Errorf("after refusals: %v, the file is\n%s", writes, n.Get(state.FenceCfgKey))
 	}

@@ -287,7 +287,7 @@ func TestHandoverMovesConfigAndProtectionRecord(t *testing.T) {
 	_, err := n.Member.Worker.Do(t.Context(), good)
 	testutil.Must(t, err)
 	if n.Get(from) != "" || n.Get(to) != file || n.Get(model.ProtectedPrefix+"100") != `{"node":"n2"}` ||
-		n.Get(model.LeftKey(100, "n1")) != `{"unused0":"loc:100/vm-100-disk-0.raw"}` {
+		n.Get(model.LeftBehindKey(100, "n1")) != `{"unused0":"loc:100/vm-100-disk-0.raw"}` {
 		t.Errorf("after the handover: %v", n.Dump().Keys)
 	}
 }

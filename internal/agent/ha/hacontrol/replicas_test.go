@@ -61,7 +61,7 @@ func TestAHandoverWithDisksNeverMovesOnlyTheConfiguration(t *testing.T) {
 	}
 }
 
-func TestAGuestStaysProtectedUntilItsJobHasReversed(t *testing.T) {
+func TestGuestStaysRecoverableUntilItsJobHasReversed(t *testing.T) {
 	for _, migrating := range []bool{false, true} {
 		n, _, _ := agenttest.NewFailoverNode(t)
 		n.Delete(model.GuestConfigKey("n2", 300))

@@ -155,7 +155,7 @@ func TestLockedImageHasOwnFailKind(t *testing.T) {
 // A guest is registered with the guard (the node's self-fencing daemon) before its protection record (the store's
 // record of which node may run an HA-managed guest) is written. This covers both a running and a stopped guest that
 // becomes an HA resource.
-func TestTheWorkerAcknowledgesAfterTheGuardConfirmed(t *testing.T) {
+func TestProtectionRecordIsWrittenAfterGuardRegistration(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n")
 	n.SetEpoch(7)

@@ -81,7 +81,7 @@ func configOf(all []pveconf.HAResource) map[model.VMID]ha.Resource {
 			Kind: ha.KindOf(r.Kind()),
 		}
 		for _, a := range r.After {
-			c.After = append(c.After, ha.Dependency{VMID: a.VMID, WaitForAgent: a.Answers, Delay: a.Delay})
+			c.After = append(c.After, ha.Dependency{VMID: a.VMID, WaitForAgent: a.WaitForAgent, Delay: a.Delay})
 		}
 		for _, w := range r.ResetOn {
 			c.ResetOn = append(c.ResetOn, ha.GuestFault(w))

@@ -16,7 +16,7 @@ const ConfirmAfter = confirmAfter
 
 func (h *Health) Returning() *func() []string { return &h.recovering }
 
-func (h *Health) Doubts() *func() []string { return &h.unconfirmed }
+func (h *Health) UnconfirmedFunc() *func() []string { return &h.unconfirmed }
 
 func (h *Health) HoldReason(id model.VMID) string { return h.holdReason(id) }
 

@@ -31,7 +31,7 @@ func setHealth(n *agenttest.Node, s health.State, unconfirmed ...string) {
 		unconfirmed = append(unconfirmed, f.Name)
 	}
 	*n.Member.Health.State() = func() health.State { return s }
-	*n.Member.Health.Doubts() = func() []string { return unconfirmed }
+	*n.Member.Health.UnconfirmedFunc() = func() []string { return unconfirmed }
 }
 
 func TestFaultIsPublishedOnceConfirmedAndClearedAtOnce(t *testing.T) {

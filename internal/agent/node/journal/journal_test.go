@@ -45,7 +45,7 @@ func TestEntriesIgnoresOtherFiles(t *testing.T) {
 	}
 }
 
-func TestGetTellsMissingFromDamaged(t *testing.T) {
+func TestGetDistinguishesMissingFromDamaged(t *testing.T) {
 	e := journal.Journal[[]string]{Dir: t.TempDir()}.Of(100)
 	testutil.Must(t, os.WriteFile(e.Path, []byte(`["a", 1]`), 0o600))
 	if got, found, err := e.Get(); got != nil || found || err == nil || !strings.Contains(err.Error(), e.Path) {

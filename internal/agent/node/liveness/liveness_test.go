@@ -512,7 +512,9 @@ func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
 // that group.
 func TestStaleGuardStatusDoesNotOverwriteGroups(t *testing.T) {
 	n := newNode(t)
-	n.g.setGroups(lease.GroupStatus{Name: "101", State: lease.Running}, lease.GroupStatus{Name: "102", State: lease.Killing})
+	n.g.setGroups(lease.GroupStatus{Name: "101", State: lease.Running}, lease.GroupStatus{
+		Name: "102", State: lease.Killing,
+	})
 	must(t, n.l.Refresh(t.Context()))
 	if diff := cmp.Diff(map[string]bool{"101": true, "102": false}, n.l.Guarded()); diff != "" {
 		t.Error(diff)

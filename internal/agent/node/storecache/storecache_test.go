@@ -49,7 +49,9 @@ func must(t *testing.T, err error) {
 }
 
 // startCache starts a cache of a new in-memory store, and returns another handle for writing to that store.
-func startCache(t *testing.T, onBatch func([]store.Event), prepare ...func(*faultyStore)) (*Cache, *faultyStore, *mem.Store) {
+func startCache(
+	t *testing.T, onBatch func([]store.Event), prepare ...func(*faultyStore),
+) (*Cache, *faultyStore, *mem.Store) {
 	t.Helper()
 	c := mem.New()
 	st, other := &faultyStore{Store: c.Open("n1")}, c.Open("n2")

@@ -67,7 +67,9 @@ func (s *cancellingStorage) want(changes ...string) {
 const twoDisks = "virtio0: big:vm-100-disk-0\nvirtio1: big:vm-100-disk-1\n"
 
 // cancellingFixture has the stopped guest 100 with two disks and the given snapshots. The context is the task's.
-func cancellingFixture(t *testing.T, during string, snapshots ...string) (context.Context, *fixture, *cancellingStorage) {
+func cancellingFixture(
+	t *testing.T, during string, snapshots ...string,
+) (context.Context, *fixture, *cancellingStorage) {
 	conf := twoDisks
 	for _, name := range snapshots {
 		conf += "\n[" + name + "]\n" + twoDisks

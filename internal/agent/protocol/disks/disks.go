@@ -119,7 +119,7 @@ type Service struct {
 	// Hold keeps storages configured until release is called. It may be nil.
 	Hold func(ctx context.Context, what string, storages ...string) (release func(), err error)
 	// Quotas enforces the limits of pools. It may be nil.
-	Quotas quota.Gate
+	Quotas quota.Enforcer
 	// NewUUID and NewMAC generate a guest's new identity.
 	NewUUID, NewMAC func() string
 }

@@ -438,7 +438,9 @@ type deadlineRecorder struct {
 	bounded bool
 }
 
-func (d *deadlineRecorder) Copy(ctx context.Context, a storage.Allocation, from storage.Source) (storage.Volume, error) {
+func (d *deadlineRecorder) Copy(
+	ctx context.Context, a storage.Allocation, from storage.Source,
+) (storage.Volume, error) {
 	_, d.bounded = ctx.Deadline()
 	return d.Driver.Copy(ctx, a, from)
 }

@@ -212,7 +212,9 @@ func injectAll(t *testing.T, kind func(f func(w *simCluster)) func(w *simCluster
 	if len(points) < 5 {
 		t.Fatal("too few points")
 	}
-	full := fault{"the target's storage fills up", func(w *simCluster, _ context.CancelFunc) { w.qemus.BreakMirrors() }, false}
+	full := fault{
+		"the target's storage fills up", func(w *simCluster, _ context.CancelFunc) { w.qemus.BreakMirrors() }, false,
+	}
 	all := slices.DeleteFunc(append(faults(), full), func(f fault) bool {
 		return strings.Contains(f.name, "loses power")
 	})

@@ -342,7 +342,9 @@ func faultPoints(t *testing.T, timing qmptest.Timing) (points []string) {
 func defaultSetup(f func(w *simCluster)) func(w *simCluster) { return f }
 
 // faultPointsOf is like faultPoints, for a simulated cluster with another setup.
-func faultPointsOf(t *testing.T, timing qmptest.Timing, setup func(func(w *simCluster)) func(w *simCluster)) (points []string) {
+func faultPointsOf(
+	t *testing.T, timing qmptest.Timing, setup func(func(w *simCluster)) func(w *simCluster),
+) (points []string) {
 	t.Helper()
 	inSimCluster(t, setup(func(w *simCluster) {
 		w.qemus.SetTiming(timing)
@@ -369,7 +371,8 @@ func faultPointsOf(t *testing.T, timing qmptest.Timing, setup func(func(w *simCl
 
 // sweep injects each fault at one point, spread evenly over the migration, and in the full tier at every point.
 func sweep(
-	t *testing.T, timing qmptest.Timing, faults []fault, points []string, setup func(func(w *simCluster)) func(w *simCluster),
+	t *testing.T, timing qmptest.Timing, faults []fault, points []string,
+	setup func(func(w *simCluster)) func(w *simCluster),
 ) {
 	t.Run("one point", func(t *testing.T) {
 		injected := 0

@@ -373,7 +373,8 @@ func (a *agent) hold(ctx context.Context, p *process) (QEMU, error) {
 
 func (a *agent) deps() Deps {
 	return Deps{
-		Node: a.m.name, Store: agentStore{a.m.store, a}, States: agentStates{a}, Claims: &a.claims, Config: a.m.w.config,
+		Node: a.m.name, Store: agentStore{a.m.store, a}, States: agentStates{a}, Claims: &a.claims,
+		Config:         a.m.w.config,
 		CheckMultipath: func() error { return a.m.w.multipathErr[a.m.name] },
 		Log:            func(_ model.VMID, line string) { a.m.w.logf("%s %s", a.m.name, line) },
 		Find: func(ctx context.Context, _ model.VMID) (QEMU, error) {

@@ -150,9 +150,9 @@ func (v *Volumes) Unmount(ctx context.Context, id model.VMID) (string, error) {
 	}
 	select {
 	case err := <-result:
-		// marked as a failure after a change, so that the API does not wait for the container's lock and retry, which would not
-		// help
-		return m.upid, api.Applied(err)
+		// marked as a failure after a change, so that the API does not wait for the container's lock and retry, which
+		// would not help
+		return m.upid, api.PartlyApplied(err)
 	case <-ctx.Done():
 		return "", ctx.Err()
 	}

@@ -404,7 +404,7 @@ func TestVolumesAreKeptIfGuestCreationOutcomeIsUnknown(t *testing.T) {
 func TestNICWithoutMACGetsUniqueOne(t *testing.T) {
 	seen := map[string]bool{}
 	for range 100 {
-		got, err := provision.WithMAC(pveconf.Datacenter{}, "net0", "virtio,bridge=vmbr0,firewall=1")
+		got, err := provision.AddMAC(pveconf.Datacenter{}, "net0", "virtio,bridge=vmbr0,firewall=1")
 		testutil.Must(t, err)
 		if !regexp.MustCompile(`^virtio=BC:24:11:[0-9A-F]{2}:[0-9A-F]{2}:[0-9A-F]{2},bridge=vmbr0,firewall=1$`).
 			MatchString(got) {
@@ -416,12 +416,12 @@ func TestNICWithoutMACGetsUniqueOne(t *testing.T) {
 		t.Errorf("%d of 100 NICs have a unique address", len(seen))
 	}
 	for _, value := range []string{"virtio=02:00:00:00:00:01,bridge=vmbr0", "model=e1000,macaddr=02:00:00:00:00:01"} {
-		if got, err := provision.WithMAC(pveconf.Datacenter{}, "net0", value); got != value || err != nil {
+		if got, err := provision.AddMAC(pveconf.Datacenter{}, "net0", value); got != value || err != nil {
 			t.Errorf("%s became %s: %v", value, got, err)
 		}
 	}
 	var inv *model.InvalidError
-	if _, err := provision.WithMAC(pveconf.Datacenter{}, "net3", "virtio,bridge=a bridge"); !errors.As(err, &inv) ||
+	if _, err := provision.AddMAC(pveconf.Datacenter{}, "net3", "virtio,bridge=a bridge"); !errors.As(err, &inv) ||
 		inv.Param != "net3" {
 		t.Errorf("a malformed value: %v", err)
 	}

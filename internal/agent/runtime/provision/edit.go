@@ -135,7 +135,7 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 		more, err = plannerOf(model.KindOfKey(file.Key)).applyLive(ctx, x, id, e, created, logf)
 		free = append(free, more...)
 	}
-	return api.Applied(errors.Join(err, x.Volumes.Free(ctx, id, free, logf)))
+	return api.PartlyApplied(errors.Join(err, x.Volumes.Free(ctx, id, free, logf)))
 }
 
 // editedKeys returns the canonical keys that an edit sets or deletes.

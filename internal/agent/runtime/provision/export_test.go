@@ -22,7 +22,7 @@ func (o *Provisioner) ResumeDestroy(ctx context.Context, id model.VMID) error {
 	return o.resumeDestroy(ctx, o.Creator.destroys().Of(id))
 }
 
-var WithMAC = addMAC
+var AddMAC = addMAC
 
 func (g *Importer) AddFile(ctx context.Context, kind model.GuestKind, id model.VMID, file []byte) error {
 	return g.addFile(ctx, kind, id, file)

@@ -45,7 +45,7 @@ func (o *Provisioner) addHAResource(ctx context.Context, id model.VMID, started 
 	}
 	o.Tasks.AwaitCache(ctx) // the resource is validated against the cached configuration
 	sid := o.Files.Kind(id).SID(id)
-	if err := o.Protect(ctx, api.HAResource{SID: sid, State: string(requested)}); err != nil {
+	if err := o.AddHAResource(ctx, api.HAResource{SID: sid, State: string(requested)}); err != nil {
 		return fmt.Errorf("the guest was created but is not HA-managed; retry with `sauh ha add %s`: %w", sid, err)
 	}
 	t.Logf("added HA resource %s with the requested state %s", sid, requested)

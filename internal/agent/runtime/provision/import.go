@@ -115,7 +115,7 @@ func (g *Importer) plan(ctx context.Context, id model.VMID, file []byte) (*impor
 	if p.set, err = g.Storages.Cached(); err != nil {
 		return p, err
 	}
-	p.Losses = append(p.Losses, pveconf.Losses(p.conf)...)
+	p.Losses = append(p.Losses, pveconf.IgnoredGuestSettings(p.conf)...)
 	for _, err := range p.conf.SSHKeyProblems() {
 		if errors.Is(err, sshkeys.ErrPrivate) {
 			p.refuseOnError(err)

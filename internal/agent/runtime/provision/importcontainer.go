@@ -70,7 +70,7 @@ func (p *importPlan) dropUnsupported() {
 		p.refuseOnError(p.conf.EditSnapshot(s.Name, dropUnsupported))
 	}
 	if pendingChanges, _ := p.conf.Pending(); len(pveconf.Unsupported(pendingChanges.Set)) > 0 {
-		for _, loss := range pveconf.Losses(pendingChanges.Set) {
+		for _, loss := range pveconf.IgnoredGuestSettings(pendingChanges.Set) {
 			p.addLoss("[PENDING] "+loss.What, "%s", loss.Why)
 		}
 		p.refuseOnError(dropUnsupported(pendingChanges.Set))

@@ -23,9 +23,9 @@ type ProvisionerDeps struct {
 	Creator *Creator
 	Starter *lifecycle.Starter
 	// AddHAResource adds an HA resource.
-	Protect func(ctx context.Context, r api.HAResource) error
+	AddHAResource func(ctx context.Context, r api.HAResource) error
 	// RemoveHAResource removes an HA resource.
-	Unprotect func(ctx context.Context, sid string, purge bool) error
+	RemoveHAResource func(ctx context.Context, sid string, purge bool) error
 	// RemoveReplication removes the guest's replication jobs if purge is set, and otherwise fails if there are any.
 	RemoveReplication func(ctx context.Context, id model.VMID, purge bool) error
 	// RemoveFromBackupJobs removes the guest from the lists of all backup jobs.
@@ -115,7 +115,7 @@ func (o *Provisioner) purge(ctx context.Context, id model.VMID, r api.DestroyReq
 	if _, _, err := o.Creator.checkDestroyable(ctx, id, r); err != nil {
 		return err
 	}
-	if err := o.Unprotect(ctx, id.String(), true); err != nil && !errors.Is(err, model.ErrNotFound) {
+	if err := o.RemoveHAResource(ctx, id.String(), true); err != nil && !errors.Is(err, model.ErrNotFound) {
 		return err
 	}
 	return o.RemoveReplication(ctx, id, true) // last, because an HA resource cannot lose its only job

@@ -12,7 +12,7 @@ import (
 
 // AdaptContainer changes the settings from a backup with which no container can start, and reports them.
 func AdaptContainer(conf *pveconf.Guest) ([]pveconf.Loss, error) {
-	losses := pveconf.Losses(conf)
+	losses := pveconf.IgnoredGuestSettings(conf)
 	if c := conf.Container(); c.OSType != "" && checkSystem(c, "ostype") != nil {
 		losses = append(losses, pveconf.Loss{
 			What: "ostype: " + c.OSType,

@@ -9,7 +9,7 @@ import (
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-func (x *Hotplug) Has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string) (bool, error) {
+func (x *Hotplug) IsInEffect(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string) (bool, error) {
 	return x.isInEffect(ctx, now, conf, key)
 }
 

@@ -189,7 +189,7 @@ func TestCPULimitsChangeWhileRunning(t *testing.T) {
 		// left by an agent (the per-node daemon) that died before it updated the configuration
 		left := testutil.Value(pveconf.ParseGuest([]byte(conf + "\n[PENDING]\n" + line + "\n")))(t)
 		waits := testutil.Value(pending.Keys(left))(t)
-		if has, err := n.Member.Hotplug.Has(t.Context(), p.Spec(), left, waits[0]); has != want || err != nil {
+		if has, err := n.Member.Hotplug.IsInEffect(t.Context(), p.Spec(), left, waits[0]); has != want || err != nil {
 			t.Errorf("the VM has %s: %v, %v", line, has, err)
 		}
 	}

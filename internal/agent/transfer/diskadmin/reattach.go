@@ -229,7 +229,9 @@ func (p *reattachPlan) discard(ctx context.Context, allow func(map[string]string
 			node := l.Node
 			if l.IsOn(p.Node, p.storages.All) {
 				node = p.Node
-			} else if !p.Online(node) { // when that node returns, only the store's record of the left-behind disks keeps it from deleting the volume
+			} else if !p.Online(node) {
+				// when that node returns, only the store's record of the left-behind disks keeps it from deleting the
+				// volume
 				return nil, model.Errorf(model.ErrBusy, "node %s, which has %s, is offline; start it first, or run "+
 					"`sauh cluster remove %[1]s --force` if it will not return", node, r.Volume)
 			}

@@ -42,7 +42,7 @@ func newRecoveredNode(t *testing.T, conf string) recoveredNode {
 }
 
 func (n recoveredNode) recordLeftBehind(node string, lines map[string]string) {
-	n.Put(model.LeftKey(100, node), string(state.MustJSON(lines)))
+	n.Put(model.LeftBehindKey(100, node), string(state.MustJSON(lines)))
 }
 
 func (n recoveredNode) run(table string) {
@@ -53,7 +53,7 @@ func (n recoveredNode) run(table string) {
 
 func (n recoveredNode) wantLeftBehind(node, want string) {
 	n.t.Helper()
-	if got := n.Get(model.LeftKey(100, node)); got != want {
+	if got := n.Get(model.LeftBehindKey(100, node)); got != want {
 		n.t.Errorf("left on %s: %q, want %q", node, got, want)
 	}
 }
@@ -127,7 +127,9 @@ func TestAVolumeOfAnotherNodeIsNotMistakenForOneOfTheSameName(t *testing.T) {
 func TestANewVolumeDoesNotGetTheNameOfOneThatWasLeftBehind(t *testing.T) {
 	n := newRecoveredNode(t, "")
 	n.Put(model.GuestConfigKey("n1", 101), "scsi2: "+n.Allocate("own", 101)+"\n")
-	n.recordLeftBehind("n2", map[string]string{"unused0": "own:100/vm-100-disk-0.qcow2", "unused1": "own:100/vm-100-disk-2.raw"})
+	n.recordLeftBehind("n2", map[string]string{
+		"unused0": "own:100/vm-100-disk-0.qcow2", "unused1": "own:100/vm-100-disk-2.raw",
+	})
 	n.run("sauh vm set 100 --scsi1 own:0.01\nsauh vm disk reassign 101 scsi2 100")
 	if c := n.GuestConfig(100); !strings.Contains(c["scsi1"], "disk-1.") || !strings.Contains(c["scsi2"], "disk-3.") {
 		t.Errorf("the guest is %v", c)
@@ -139,7 +141,7 @@ func TestFailedReattachKeepsTheLeftoverRecord(t *testing.T) {
 	n.recordLeftBehind("n1", map[string]string{
 		"ide2": leftCD, "ide3": "own:iso/gone.iso,media=cdrom", "scsi1": "own:100/vm-100-disk-4.raw",
 	})
-	before := n.Get(model.LeftKey(100, "n1"))
+	before := n.Get(model.LeftBehindKey(100, "n1"))
 	n.run("! sauh vm reattach 100 => (?s)ide2 is in use.*restore the image.*no longer exists\n" +
 		"! sauh vm reattach 100 --only scsi9 --discard => has left scsi9 behind")
 	n.wantLeftBehind("n1", before)

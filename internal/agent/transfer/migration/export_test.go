@@ -106,9 +106,9 @@ func (l *Leftovers) Create(
 	return l.create(ctx, id, drv, qemumigrate.Disk{Storage: on}, build)
 }
 
-func (l *Leftovers) LeftAt(entry string, at storage.Mark) { l.setFinalMark(entry, at) }
+func (l *Leftovers) SetFinalMark(entry string, at storage.Mark) { l.setFinalMark(entry, at) }
 
-func (l *Leftovers) Reattached(ctx context.Context, id model.VMID, disks []qemumigrate.Disk) error {
+func (l *Leftovers) ForgetReattached(ctx context.Context, id model.VMID, disks []qemumigrate.Disk) error {
 	return l.forgetReattached(ctx, id, disks)
 }
 

@@ -22,8 +22,8 @@ func (l *Leftovers) pruneLeftBehind(ctx context.Context) {
 		return
 	}
 	volumes, seen := volumeListCache{set, map[string][]storage.Volume{}}, map[model.VMID]bool{}
-	for kv := range snap.All(model.LeftPrefix) {
-		number, _, _ := strings.Cut(strings.TrimPrefix(kv.Key, model.LeftPrefix), "/")
+	for kv := range snap.All(model.LeftBehindPrefix) {
+		number, _, _ := strings.Cut(strings.TrimPrefix(kv.Key, model.LeftBehindPrefix), "/")
 		id, err := model.ParseVMID(number)
 		if _, orphaned := snap.Get(model.OrphanKey(id)); err != nil || orphaned || seen[id] {
 			continue

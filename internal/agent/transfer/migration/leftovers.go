@@ -177,7 +177,7 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 	if err != nil {
 		return err
 	}
-	leftBehind, err := storecache.Read[map[string]string](ctx, l.Store, model.LeftKey(id, l.Node))
+	leftBehind, err := storecache.Read[map[string]string](ctx, l.Store, model.LeftBehindKey(id, l.Node))
 	if err != nil {
 		return err
 	}

@@ -60,7 +60,9 @@ func TestLeftoverIsKeptWhileItsGuestIsHereAndNamesIt(t *testing.T) {
 			}, true, false,
 		},
 		"the guest left it behind and has no replicas": {
-			map[string]string{onN2: "memory: 32\n", model.LeftKey(100, "n1"): `{"virtio1":"` + volume + `,size=1G"}`},
+			map[string]string{
+				onN2: "memory: 32\n", model.LeftBehindKey(100, "n1"): `{"virtio1":"` + volume + `,size=1G"}`,
+			},
 			true, false,
 		},
 		"the guest is migrating": {
@@ -172,9 +174,9 @@ func TestNewVolumeIsDeletedIfAgentExitsBeforeRecordingIt(t *testing.T) {
 func TestReattachedDiskIsDeletedOnSourceAfterMigration(t *testing.T) {
 	n, drv, volume := withVolume(t)
 	l, line := n.Member.Leftovers, `{"virtio1":"`+volume+`,size=1G"}`
-	n.Put(model.LeftKey(100, "n1"), line)
+	n.Put(model.LeftBehindKey(100, "n1"), line)
 	n.Put(model.FailoverKey(100, "n1"), `{"to":"n2","settled":true,"left":`+line+`}`)
-	testutil.Must(t, l.Reattached(t.Context(), 100, []qemumigrate.Disk{{Volume: volume}}))
+	testutil.Must(t, l.ForgetReattached(t.Context(), 100, []qemumigrate.Disk{{Volume: volume}}))
 	testutil.Must(t, l.Add(100, volume))
 	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 	if all := testutil.Value(drv.List(t.Context()))(t); len(all) != 0 {
@@ -189,9 +191,9 @@ func TestLeftoversAreReportedUntilTheyAreObsolete(t *testing.T) {
 	both, onlyCD := `{`+cd+`,"unused0":"`+volume+`"}`, `{`+cd+`}`
 	leaves := func(what, want string) {
 		t.Helper()
-		n.Put(model.LeftKey(100, "n1"), both)
+		n.Put(model.LeftBehindKey(100, "n1"), both)
 		n.Member.Leftovers.PruneLeftBehind(t.Context())
-		if got := n.Get(model.LeftKey(100, "n1")); got != want {
+		if got := n.Get(model.LeftBehindKey(100, "n1")); got != want {
 			t.Errorf("%s: the record is %q, want %q", what, got, want)
 		}
 	}
@@ -218,7 +220,7 @@ func TestOldImageBecomesReplicaOnMigrationNotFailover(t *testing.T) {
 		testutil.Must(t,
 			n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}},
 				false))
-		l.LeftAt(noted, at)
+		l.SetFinalMark(noted, at)
 		testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 		got := testutil.Value(drv.(storage.Replicator).Lineage(t.Context(), volume))(t)
 		if got.Replica == failedOver || got.Replica && (len(got.Marks) != 1 || got.Marks[0] != at) {
@@ -302,7 +304,7 @@ func withReplica(t *testing.T) (n *agenttest.Node, drv storage.Driver, disk qemu
 	l, at := n.Member.Leftovers, storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
 	testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100,
 		[]qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
-	l.LeftAt(volume+"@rep_100-0_1", at)
+	l.SetFinalMark(volume+"@rep_100-0_1", at)
 	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 	return n, drv, qemumigrate.Disk{Volume: volume, Since: at.Snapshot}
 }

@@ -145,8 +145,8 @@ func (d *Source) ResumeRestarts(ctx context.Context, log *slog.Logger) {
 	})
 }
 
-// hasMigrationRecord reports whether a guest has a migration record (model.Intent). [Target.ResolveInterrupted] needs the
-// guest's lock to delete it.
+// hasMigrationRecord reports whether a guest has a migration record (model.Intent). [Target.ResolveInterrupted] needs
+// the guest's lock to delete it.
 func (d *Source) hasMigrationRecord(id model.VMID) bool {
 	_, ok := d.Cache.Snapshot().Get(model.IntentPrefix + id.String())
 	return ok

@@ -12,7 +12,7 @@ import (
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-var Failed = stateAfterFailure
+var StateAfterFailure = stateAfterFailure
 
 type ReplicaRequest = replicaRequest
 
@@ -24,11 +24,11 @@ func (t *replicaTarget) Call(ctx context.Context, request func(context.Context) 
 
 func (r *Scheduler) Claim(job pveconf.Replication) (func(), error) { return r.claim(job) }
 
-func (r *Scheduler) Follow(ctx context.Context, job pveconf.Replication) (func(), error) {
+func (r *Scheduler) ClaimWithProgress(ctx context.Context, job pveconf.Replication) (func(), error) {
 	return r.claimWithProgress(ctx, job, maxConcurrentSyncs)
 }
 
-func (r *Scheduler) Observed(ctx context.Context, id model.VMID) context.Context {
+func (r *Scheduler) WithProgressRecorder(ctx context.Context, id model.VMID) context.Context {
 	return r.withProgressRecorder(ctx, id)
 }
 

@@ -18,7 +18,7 @@ func TestATaskShowsTheProgressOfTheSyncThatItWaitsFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, job := replication.NewScheduler(replication.SchedulerDeps{}), pveconf.Replication{ID: "100-0", Guest: 100}
 		finish := testutil.Value(r.Claim(job))(t)
-		scheduled := r.Observed(t.Context(), job.Guest)
+		scheduled := r.WithProgressRecorder(t.Context(), job.Guest)
 		storage.Phase(scheduled, model.PhaseReplicate)
 		storage.Progress(scheduled, 3, 8)
 		time.AfterFunc(time.Second, finish)
@@ -27,7 +27,7 @@ func TestATaskShowsTheProgressOfTheSyncThatItWaitsFor(t *testing.T) {
 		var bytes [2]int64
 		task := storage.WithPhases(t.Context(), func(p string) { phase = p })
 		task = storage.WithProgress(task, func(done, total int64) { bytes = [2]int64{done, total} })
-		testutil.Value(r.Follow(task, job))(t)()
+		testutil.Value(r.ClaimWithProgress(task, job))(t)()
 		if phase != model.PhaseReplicate || bytes != [2]int64{3, 8} {
 			t.Errorf("the task showed %v in phase %q", bytes, phase)
 		}

@@ -116,10 +116,11 @@ func TestFailedCycleOnANewNodeInvalidatesOldReplicas(t *testing.T) {
 	}
 	now := time.Unix(1000, 0)
 	want := model.ReplicationState{Source: "n1", Target: "n3", Try: 1000, Failures: 1, Error: "the pool hangs"}
-	if diff := cmp.Diff(want, replication.Failed(old, "n1", now, errors.New("the pool hangs"))); diff != "" {
+	if diff := cmp.Diff(want, replication.StateAfterFailure(old, "n1", now, errors.New("the pool hangs"))); diff != "" {
 		t.Error(diff)
 	}
-	if got := replication.Failed(old, "n2", now, errors.New("the pool hangs")); got.Sync != 1 || got.Failures != 8 {
+	if got := replication.StateAfterFailure(old, "n2", now, errors.New("the pool hangs")); got.Sync != 1 ||
+		got.Failures != 8 {
 		t.Errorf("the last successful sync was forgotten: %+v", got)
 	}
 }

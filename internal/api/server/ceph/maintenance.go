@@ -98,7 +98,7 @@ func (h *Handler) safety(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, model.Invalidf("id", "%q is not a daemon ID; use the number of an OSD, or the name of a monitor",
 			id)
 	}
-	unsafeReason, err := h.cluster.CephObjection(ctx, c.Args["action"], kind, id)
+	unsafeReason, err := h.cluster.CephUnsafeReason(ctx, c.Args["action"], kind, id)
 	out := rest.Object{"safe": rest.Bit(unsafeReason == "")}
 	rest.SetNonEmpty(out, "status", unsafeReason)
 	return out, err

@@ -71,7 +71,7 @@ const (
 func (h *Membership) version(context.Context, *rest.Call) (any, error) {
 	v := h.cluster.Version()
 	return rest.Object{
-		"release": api.LevelRelease, "version": api.LevelVersion, "repoid": render.RepoID(v.Commit),
+		"release": api.PVERelease, "version": api.PVEVersion, "repoid": render.RepoID(v.Commit),
 		"sauh": v.Version, "go": v.Go,
 	}, nil
 }

@@ -274,7 +274,7 @@ func (h *Disks) templateAndWait(ctx context.Context, c *rest.Call) (any, error) 
 	if err != nil {
 		return nil, err
 	}
-	return nil, api.Applied(rest.FinishTask(ctx, h.tasks, upid))
+	return nil, api.PartlyApplied(rest.FinishTask(ctx, h.tasks, upid))
 }
 
 func (h *Disks) resize(ctx context.Context, c *rest.Call) (any, error) {

@@ -154,7 +154,8 @@ func (r *request) readSizes() (err error) {
 // readConfig accepts only guest options, so that an entry cannot turn the creation into a restore.
 func (r *request) readConfig() error {
 	r.config = map[string]string{}
-	postLaunchKeys := []string{"template", "lock", "protection"} // they would keep a failed launch from removing its guest
+	// they would keep a failed launch from removing its guest
+	postLaunchKeys := []string{"template", "lock", "protection"}
 	replacementParams := map[string]string{
 		r.disk: "storage and disk", "sshkeys": "ssh-public-keys", "cipassword": "password", "memory": "memory",
 	}
@@ -170,7 +171,8 @@ func (r *request) readConfig() error {
 		case !pveconf.KeysOf(r.kind).Settable(key) || slices.Contains(postLaunchKeys, key):
 			return rest.InvalidParam("config", "%q cannot be set when a %s is launched", key, r.kind.Noun())
 		case replacementParams[key] != "":
-			return rest.InvalidParam("config", "%s cannot be set this way; use the parameter %s", key, replacementParams[key])
+			return rest.InvalidParam("config", "%s cannot be set this way; use the parameter %s",
+				key, replacementParams[key])
 		}
 		r.config[key] = value
 	}

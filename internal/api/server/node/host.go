@@ -38,7 +38,7 @@ func (h *Host) Routes() []rest.Route {
 			rest.Required(rest.Text("certificates")), rest.Secret(rest.Text("key")), rest.Flag("force"),
 			rest.Flag("restart")),
 		rest.OnNode("DELETE /nodes/{node}/certificates/custom", func(context.Context, *rest.Call) (any, error) {
-			return nil, h.host.RemoveOwnCertificate()
+			return nil, h.host.RemoveCustomCertificate()
 		}, rest.Flag("restart")),
 		rest.OnNode("GET /nodes/{node}/subscription", func(context.Context, *rest.Call) (any, error) {
 			return rest.Object{
@@ -85,7 +85,7 @@ func (h *Host) certificates(context.Context, *rest.Call) (any, error) {
 		return nil, err
 	}
 	out := []rest.Object{certificateRow("pve-ssl.pem", cert)}
-	if custom := h.host.OwnCertificate(); custom != nil {
+	if custom := h.host.CustomCertificate(); custom != nil {
 		out = append(out, certificateRow(customCertificateFile, custom))
 	}
 	return out, nil
@@ -96,13 +96,13 @@ const customCertificateFile = "pveproxy-ssl.pem"
 
 // setCertificate takes effect for the next connection, without a restart.
 func (h *Host) setCertificate(_ context.Context, c *rest.Call) (any, error) {
-	if h.host.OwnCertificate() != nil && !c.Args.Bool("force") {
+	if h.host.CustomCertificate() != nil && !c.Args.Bool("force") {
 		return nil, rest.InvalidParam("force", "this node already has a custom certificate; use force to replace it")
 	}
-	if err := h.host.SetOwnCertificate(c.Args["certificates"], c.Args["key"]); err != nil {
+	if err := h.host.SetCustomCertificate(c.Args["certificates"], c.Args["key"]); err != nil {
 		return nil, err
 	}
-	return certificateRow(customCertificateFile, h.host.OwnCertificate()), nil
+	return certificateRow(customCertificateFile, h.host.CustomCertificate()), nil
 }
 
 func certificateRow(file string, cert *x509.Certificate) rest.Object {

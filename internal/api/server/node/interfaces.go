@@ -113,7 +113,8 @@ func kernelRow(i api.Interface) rest.Object {
 		if i.Leased {
 			o["method"+suffix] = "dhcp"
 		}
-		o["address"+suffix], o["netmask"+suffix], o["cidr"+suffix] = a.Addr().String(), strconv.Itoa(a.Bits()), a.String()
+		o["address"+suffix], o["netmask"+suffix], o["cidr"+suffix] = a.Addr().String(), strconv.Itoa(a.Bits()),
+			a.String()
 		if suffix != "" {
 			o["families"] = []string{"inet", "inet6"}
 		}

@@ -59,7 +59,7 @@ func (h *Status) nodeStatus(ctx context.Context, _ *rest.Call) (any, error) {
 		},
 		"ksm": rest.Object{"shared": in.KSM.Saved},
 		// Clients take the API version from the second part.
-		"pveversion": "pve-manager/" + api.LevelVersion + "/" + render.RepoID(h.cluster.Version().Commit),
+		"pveversion": "pve-manager/" + api.PVEVersion + "/" + render.RepoID(h.cluster.Version().Commit),
 		"sauh":       in.Version,
 		"kversion":   "Linux " + m.Kernel + " " + m.KernelBuild,
 		"current-kernel": rest.Object{

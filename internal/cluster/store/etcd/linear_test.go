@@ -235,7 +235,9 @@ func (r *netnsCluster) injectFault(t *testing.T, rng *rand.Rand, sockets string)
 	t.Helper()
 	i := rng.IntN(len(r.nodes))
 	if answer, err := r.nodes[i].do(nodeCommand{}); err == nil && rng.IntN(2) == 0 {
-		if lead := slices.IndexFunc(r.nodes, func(n *netnsNode) bool { return n.cfg.Name == answer.Leader }); lead >= 0 {
+		if lead := slices.IndexFunc(r.nodes, func(n *netnsNode) bool {
+			return n.cfg.Name == answer.Leader
+		}); lead >= 0 {
 			i = lead
 		}
 	}

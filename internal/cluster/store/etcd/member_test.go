@@ -237,7 +237,7 @@ func TestBadConfigurationsAreRefused(t *testing.T) {
 	}
 }
 
-func TestInitialMembersNamesThoseThatNeverStarted(t *testing.T) {
+func TestInitialMembersIncludesUnstartedMembers(t *testing.T) {
 	got := InitialMembers([]Member{
 		{ID: "1", Name: "n1", PeerURLs: []string{"https://a:1", "https://b:1"}},
 		{ID: "2", PeerURLs: []string{"https://b:3", "https://a:3"}},

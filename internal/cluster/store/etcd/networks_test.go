@@ -249,7 +249,9 @@ const faultTime = 3 * time.Second
 
 // BenchmarkSwitchFailure checks how long writes stall, and that no election takes place.
 func TestEveryMemberKeepsWritingWhileEitherSwitchIsBroken(t *testing.T) {
-	for name, fault := range map[string]switchFault{"links down": (*netnsCluster).linksDown, "links up": (*netnsCluster).blackhole} {
+	for name, fault := range map[string]switchFault{
+		"links down": (*netnsCluster).linksDown, "links up": (*netnsCluster).blackhole,
+	} {
 		t.Run(name, func(t *testing.T) {
 			r := newNetnsCluster(t)
 			r.start(t)

@@ -1,4 +1,5 @@
-// Package remote is the store (the cluster's etcd) of a node that does not vote, and the service that voters provide to such nodes.
+// Package remote is the store (the cluster's etcd) of a node that does not vote, and the service that voters provide to
+// such nodes.
 //
 // A [Client] keeps a replica of all keys in memory. Every request to a voter names the revision of that replica, and
 // every response carries the changes after it, so there is no stream to resume and any voter can answer any request.

@@ -59,9 +59,9 @@ func knownAddresses(n model.Node) sdn.Interface {
 	return out
 }
 
-// worldIn returns the cluster state that SDN changes are validated against, without the nodes' interfaces.
-func (s *Service) worldIn(snap storecache.Snapshot) sdn.World {
-	w := sdn.World{
+// environmentIn returns the cluster state that SDN changes are validated against, without the nodes' interfaces.
+func (s *Service) environmentIn(snap storecache.Snapshot) sdn.Environment {
+	w := sdn.Environment{
 		Leases:   storecache.Values[sdn.Lease](snap, sdn.LeasePrefix),
 		Forwards: storecache.Values[sdn.Forward](snap, sdn.ForwardPrefix),
 	}
