@@ -172,9 +172,9 @@ func (c *Service) revokeKeys(ctx context.Context) error {
 	if _, err := c.files(ctx); err != nil { // otherwise the command could reach another Ceph cluster
 		return err
 	}
-	gone, err := removeFormerUsers(ctx, daemons.Ask, c.members)
-	if len(gone) > 0 {
-		c.Log.Info("revoked the Ceph keys of nodes that are no longer cluster members", "users", gone)
+	removed, err := removeFormerUsers(ctx, daemons.Ask, c.members)
+	if len(removed) > 0 {
+		c.Log.Info("revoked the Ceph keys of nodes that are no longer cluster members", "users", removed)
 	}
 	if err == nil || errors.Is(err, ceph.ErrNotInstalled) { // a node without Ceph leaves the revocation to the others
 		c.keys.members, err = current, nil
@@ -201,7 +201,7 @@ func (c *Service) members(ctx context.Context) (all []string, err error) {
 // because a node's record is created before its user.
 func removeFormerUsers(
 	ctx context.Context, runCeph cephRunner, members func(context.Context) ([]string, error),
-) (gone []string, err error) {
+) (removed []string, err error) {
 	output, err := runCeph(ctx, "auth", "ls")
 	if err != nil {
 		return nil, err
@@ -226,9 +226,9 @@ func removeFormerUsers(
 			continue
 		}
 		if _, err := runCeph(ctx, "auth", "rm", u.Entity); err != nil {
-			return gone, err
+			return removed, err
 		}
-		gone = append(gone, u.Entity)
+		removed = append(removed, u.Entity)
 	}
-	return gone, nil
+	return removed, nil
 }

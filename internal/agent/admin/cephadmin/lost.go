@@ -100,10 +100,10 @@ func hostRemovalCommands(tree ceph.Tree, host string) (commands [][]string, up b
 }
 
 // findMon returns the address of a node's monitor, which is invalid if there is none, and whether it is in the quorum.
-func findMon(ctx context.Context, runCeph cephRunner, node string) (at netip.Addr, inQuorum bool, err error) {
+func findMon(ctx context.Context, runCeph cephRunner, node string) (addr netip.Addr, inQuorum bool, err error) {
 	output, err := runCeph(ctx, "quorum_status")
 	if err != nil {
-		return at, false, err
+		return addr, false, err
 	}
 	var q struct {
 		Quorum []string `json:"quorum_names"`
@@ -115,19 +115,19 @@ func findMon(ctx context.Context, runCeph cephRunner, node string) (at netip.Add
 		}
 	}
 	if err := json.Unmarshal(output, &q); err != nil {
-		return at, false, fmt.Errorf("read Ceph monitor status: %w", err)
+		return addr, false, fmt.Errorf("read Ceph monitor status: %w", err)
 	}
 	for _, m := range q.Monmap.Mons {
 		if m.Name == node {
 			host, _, _ := strings.Cut(m.Addr, "/")
 			port, err := netip.ParseAddrPort(host)
 			if err != nil {
-				return at, false, fmt.Errorf("read the address of Ceph monitor %s: %w", node, err)
+				return addr, false, fmt.Errorf("read the address of Ceph monitor %s: %w", node, err)
 			}
-			at = port.Addr()
+			addr = port.Addr()
 		}
 	}
-	return at, slices.Contains(q.Quorum, node), nil
+	return addr, slices.Contains(q.Quorum, node), nil
 }
 
 // checkDataAvailable returns an error while some placement groups cannot be read.

@@ -74,11 +74,11 @@ func scrub(ctx context.Context, runCeph cephRunner, id int, deep bool) error {
 // CephUnsafeReason implements api.CephMaintenance. It returns the reason why Ceph considers it unsafe to stop or
 // destroy a daemon, or "".
 func (c *Service) CephUnsafeReason(ctx context.Context, action, kind, id string) (string, error) {
-	objection, err := ceph.CheckSafety(ctx, daemons.Ask, action, kind, id)
+	reason, err := ceph.CheckSafety(ctx, daemons.Ask, action, kind, id)
 	if err != nil {
 		return "", model.Errorf(model.ErrUnavailable, "query Ceph: %v", err)
 	}
-	return objection, nil
+	return reason, nil
 }
 
 // CephCrushMap implements api.CephMaintenance.

@@ -88,11 +88,11 @@ func setOSD(ctx context.Context, runCeph cephRunner, id int, in bool) error {
 	if !slices.ContainsFunc(tree, func(p ceph.CRUSHNode) bool { return p.ID == id && p.Type == "osd" }) {
 		return model.Errorf(model.ErrNotFound, "osd.%d does not exist; run `sauh ceph crush` to list OSDs", id)
 	}
-	word := "out"
+	subcommand := "out"
 	if in {
-		word = "in"
+		subcommand = "in"
 	}
-	if _, err = runCeph(ctx, "osd", word, strconv.Itoa(id)); err != nil {
+	if _, err = runCeph(ctx, "osd", subcommand, strconv.Itoa(id)); err != nil {
 		return err
 	}
 	return updateRules(ctx, runCeph)
@@ -277,9 +277,9 @@ func (c *Service) CephDistribution(ctx context.Context, volid string) ([]ceph.Sh
 
 // objectsOf returns the names of an image's objects, in the form that Ceph hashes for placement.
 func objectsOf(ctx context.Context, s pveconf.Storage, image string) ([]string, error) {
-	spec, space := s.Pool+"/"+image, ""
+	spec, namespacePrefix := s.Pool+"/"+image, ""
 	if s.Namespace != "" {
-		spec, space = s.Pool+"/"+s.Namespace+"/"+image, s.Namespace+"\x1f"
+		spec, namespacePrefix = s.Pool+"/"+s.Namespace+"/"+image, s.Namespace+"\x1f"
 	}
 	var info struct {
 		Size   int64  `json:"object_size"`
@@ -300,7 +300,7 @@ func objectsOf(ctx context.Context, s pveconf.Storage, image string) ([]string, 
 	}
 	objects := make([]string, len(parts))
 	for i, p := range parts {
-		objects[i] = fmt.Sprintf("%s%s.%016x", space, info.Prefix, p.Offset/info.Size)
+		objects[i] = fmt.Sprintf("%s%s.%016x", namespacePrefix, info.Prefix, p.Offset/info.Size)
 	}
 	return objects, nil
 }

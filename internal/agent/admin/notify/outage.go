@@ -77,7 +77,7 @@ func (s *Service) reportedByAnother(ctx context.Context) bool {
 	for _, node := range members(s.Cache.Snapshot()) {
 		if node < s.Node {
 			wg.Go(func() {
-				if yes, err := s.Peers.ReportsOutage(ctx, node); err == nil && yes {
+				if reports, err := s.Peers.ReportsOutage(ctx, node); err == nil && reports {
 					found.Store(true)
 				}
 			})

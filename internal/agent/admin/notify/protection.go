@@ -35,9 +35,9 @@ func (l *loop) protectionReports(ctx context.Context, snap storecache.Snapshot, 
 			failing = append(failing, g.Finding())
 		}
 	}
-	l.planned.Observe(append(nodeOperations(snap), guestOperations(snap, failing, statuses)...), now)
+	l.plannedOps.Observe(append(nodeOperations(snap), guestOperations(snap, failing, statuses)...), now)
 	startFailed := func(sid string) bool { return statuses[sid].State == ha.StatusError || statuses[sid].Failures > 0 }
-	return []core.Report{core.Protections(failing, l.planned, startFailed, now)}
+	return []core.Report{core.Protections(failing, l.plannedOps, startFailed, now)}
 }
 
 // trackPlannedOperations keeps track of planned operations while another node is the sender. If this node becomes the
@@ -45,7 +45,7 @@ func (l *loop) protectionReports(ctx context.Context, snap storecache.Snapshot, 
 func (l *loop) trackPlannedOperations(snap storecache.Snapshot, now time.Time) {
 	if now.Sub(l.lastVerdictCheck) >= l.Timing.Verdict {
 		l.lastVerdictCheck = now
-		l.planned.Observe(nodeOperations(snap), now)
+		l.plannedOps.Observe(nodeOperations(snap), now)
 	}
 }
 
@@ -77,6 +77,7 @@ func guestOperations(
 	}
 	for _, v := range all {
 		st := statuses[v.SID].State
+		// a key under IntentPrefix is the record of a migration in progress
 		_, migrating := snap.Get(model.IntentPrefix + v.VMID.String())
 		if migrating || resyncs[v.VMID.String()] ||
 			st == ha.StatusStarting || st == ha.StatusMigrate || st == ha.StatusRelocate {

@@ -45,7 +45,7 @@ type loop struct {
 	doctorReport  *core.Report // the report of doctor's last run, until it is recorded
 
 	lastVerdictCheck time.Time // when the HA verdict was last due
-	planned          core.Planned
+	plannedOps       core.Planned
 
 	outage outage
 }
@@ -54,7 +54,7 @@ type loop struct {
 // failed sender (the one node that delivers notifications), and delivers notifications while this node is the sender.
 func (s *Service) Run(ctx context.Context) {
 	l := &loop{Service: s, finished: make(chan func()), sending: map[string]bool{}, senderSeen: time.Now()}
-	l.planned = core.Planned{}
+	l.plannedOps = core.Planned{}
 	defer l.wg.Wait()
 	tick := time.NewTicker(s.Timing.Poll)
 	defer tick.Stop()
@@ -111,11 +111,11 @@ func (l *loop) stepWithQuorum(ctx context.Context, snap storecache.Snapshot, c c
 	record, parseErr := storecache.Get[core.State](snap, StateKey)
 	switch sender := record.Value.Sender; {
 	case len(c.inUse) == 0:
-		l.resign(now)
+		l.resignAsSender(now)
 		return l.write(ctx, snap, StateKey, nil)
 	case sender == l.Node:
 	case sender != "" && l.isUp(snap, sender):
-		l.resign(now)
+		l.resignAsSender(now)
 		l.trackPlannedOperations(snap, now)
 		return nil
 	case sender != "" && now.Sub(l.senderSeen) < l.Timing.Takeover:
@@ -138,7 +138,7 @@ func (l *loop) stepWithQuorum(ctx context.Context, snap storecache.Snapshot, c c
 	for _, target := range c.inUse {
 		if waiting := next.Waiting(target); len(waiting) > 0 && next.Due(target, now) && !l.sending[target] {
 			l.sending[target] = true
-			via := l.relay(snap, next.Targets[target].Failures)
+			via := l.deliveryNode(snap, next.Targets[target].Failures)
 			l.background(ctx, func() func() {
 				a := l.attempt(ctx, via, target, waiting)
 				return func() { l.attempts = append(l.attempts, a) }
@@ -153,8 +153,9 @@ func (l *loop) isUp(snap storecache.Snapshot, node string) bool {
 	return node == l.Node || member && l.Online(node)
 }
 
-// resign drops what only the sender needs. A delivery that was not recorded is repeated by the next sender.
-func (l *loop) resign(now time.Time) {
+// resignAsSender drops the state that only the sender needs. A delivery that was not recorded is repeated by the next
+// sender.
+func (l *loop) resignAsSender(now time.Time) {
 	l.senderSeen, l.lastDoctorRun, l.doctorRuns, l.doctorReport = now, time.Time{}, 0, nil
 	l.forgetAttempts()
 }
@@ -262,7 +263,7 @@ func (l *loop) publishAlarms(ctx context.Context, snap storecache.Snapshot, want
 	alarms := core.Alarms{}
 	for _, a := range raised {
 		if id, err := pveconf.ParseSID(a.SID); err == nil {
-			// The first text stays, because the evidence changes with every heartbeat.
+			// Keep the alarm's first text, because the evidence in it changes with every heartbeat.
 			alarms[id] = cmp.Or(old.Value[id], a.Text)
 		}
 	}
@@ -299,9 +300,9 @@ func (l *loop) runDoctorIfDue(ctx context.Context, record *core.State, now time.
 	})
 }
 
-// relay returns the node that makes the next attempt, given the number of failures. Every other retry goes through one
-// of the other nodes, in case only this one cannot reach the target.
-func (l *loop) relay(snap storecache.Snapshot, failures int) string {
+// deliveryNode returns the node that makes the next attempt, given the number of failures. Every other retry goes
+// through one of the other nodes, in case only this one cannot reach the target.
+func (l *loop) deliveryNode(snap storecache.Snapshot, failures int) string {
 	others := slices.DeleteFunc(members(snap), func(node string) bool { return node == l.Node || !l.Online(node) })
 	if failures%2 == 0 || len(others) == 0 {
 		return l.Node

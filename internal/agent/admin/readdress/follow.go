@@ -36,33 +36,33 @@ func (s *Service) Run(ctx context.Context) {
 		s.Log.Error("cannot change to the addresses in "+s.Paths.Config, "err", err)
 	}
 	for logged := ""; ctx.Err() == nil; {
-		var again <-chan time.Time
+		var retry <-chan time.Time
 		switch done, err := s.reconcile(ctx); {
 		case errors.Is(err, errSwitched):
 			s.restartWhenIdle(ctx)
 			return
 		case err != nil:
-			if again = time.After(retryInterval); err.Error() != logged && ctx.Err() == nil &&
+			if retry = time.After(retryInterval); err.Error() != logged && ctx.Err() == nil &&
 				!errors.Is(err, store.ErrNoQuorum) {
 				logged = err.Error()
 				s.Log.Warn("cannot record this node's addresses yet", "err", err)
 			}
 		case !done:
-			again = time.After(aliasPollInterval)
+			retry = time.After(aliasPollInterval)
 		}
 		select {
 		case <-ctx.Done():
 		case <-changed:
 		case <-s.wake:
-		case <-again:
+		case <-retry:
 		}
 	}
 }
 
 func (s *Service) restartWhenIdle(ctx context.Context) {
 	for idle := false; ctx.Err() == nil; wait.Sleep(ctx, restartDelay) {
-		was := idle
-		if idle = len(s.runningTasks(ctx)) == 0; idle && was {
+		wasIdle := idle
+		if idle = len(s.runningTasks(ctx)) == 0; idle && wasIdle {
 			s.Restart()
 			return
 		}
@@ -134,8 +134,8 @@ func (s *Service) reconcile(ctx context.Context) (done bool, err error) {
 		return true, nil
 	}
 	// If another node has recorded the address change first, the former addresses are already aliases.
-	gone := slices.DeleteFunc(strings.Fields(rec.Aliases), s.isAssigned)
-	for _, a := range without(append(rec.Addresses(), gone...), self.Addresses()) {
+	unassignedAliases := slices.DeleteFunc(strings.Fields(rec.Aliases), s.isAssigned)
+	for _, a := range without(append(rec.Addresses(), unassignedAliases...), self.Addresses()) {
 		if err := s.Machine.Forget(ctx, parse(a)); err != nil {
 			s.Log.Warn("cannot remove a former multipath endpoint", "address", a, "err", err)
 		}

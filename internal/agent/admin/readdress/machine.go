@@ -25,8 +25,8 @@ import (
 type kernel struct{}
 
 func (kernel) Has(addr netip.Addr) bool {
-	place, _ := network.LookupAddress(addr)
-	return place.Interface != "" || addr.IsLoopback()
+	location, _ := network.LookupAddress(addr)
+	return location.Interface != "" || addr.IsLoopback()
 }
 
 func (kernel) Reaches(ctx context.Context, from, to netip.Addr) bool {

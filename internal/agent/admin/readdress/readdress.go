@@ -238,8 +238,8 @@ func (s *Service) runningTasks(ctx context.Context) (types []string) {
 	return types
 }
 
-// Announce adds the addresses of to to this node's aliases, so that the other nodes' firewalls admit them. They stay
-// there at least until release is called.
+// Announce adds the addresses in the node record to to this node's aliases (its former and upcoming addresses), so that
+// the other nodes' firewalls admit them. They remain aliases at least until release is called.
 func (s *Service) Announce(ctx context.Context, to model.Node) (release func(), err error) {
 	s.mu.Lock()
 	busy := s.pending != nil || s.switched

@@ -98,7 +98,7 @@ type Attempt struct {
 	*Source
 	// Self is this node's record in the new generation.
 	Self model.Node
-	// Survivors are the other nodes that may be running.
+	// Survivors are the other nodes that may be running. All remaining nodes count as lost.
 	Survivors []string
 	// Restore means that Source is a backup. It may be old, so it does not show which guests run where.
 	Restore bool
@@ -108,12 +108,13 @@ type Attempt struct {
 	Storages *storages.Service
 	// Quorate reports whether the node's present store has quorum; nil without a store.
 	Quorate func() bool
-	// Heartbeat reports whether a node has sent a heartbeat within a lease; nil without a store.
+	// Heartbeat reports whether a node has recently sent a heartbeat; nil without a store.
 	Heartbeat func(node string) bool
 
-	newest    generation.Generation // the newest generation that has written its marker to a shared storage
-	responses map[string]Status     // the last response of each node
-	outdated  bool                  // a node that responds has a newer configuration
+	// the newest generation that has claimed a shared storage by writing a marker to it
+	newestOnStorage generation.Generation
+	responses       map[string]Status // the last response of each node
+	outdated        bool              // a node that responds has a newer configuration
 }
 
 func (a *Attempt) command() string {
@@ -123,12 +124,12 @@ func (a *Attempt) command() string {
 	return "sauh cluster recover"
 }
 
-func (a *Attempt) others() []model.Node {
+func (a *Attempt) otherNodes() []model.Node {
 	return slices.DeleteFunc(slices.Clone(a.Nodes), func(n model.Node) bool { return n.Name == a.Self.Name })
 }
 
-func (a *Attempt) lost() []model.Node {
-	return slices.DeleteFunc(a.others(), func(n model.Node) bool { return slices.Contains(a.Survivors, n.Name) })
+func (a *Attempt) lostNodes() []model.Node {
+	return slices.DeleteFunc(a.otherNodes(), func(n model.Node) bool { return slices.Contains(a.Survivors, n.Name) })
 }
 
 func (a *Attempt) markers() sharedMarkers {
@@ -145,7 +146,7 @@ func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
 	if a.Restore {
 		p.BackupTime = a.Dump.Time
 	}
-	for _, n := range a.others() {
+	for _, n := range a.otherNodes() {
 		if slices.ContainsFunc(n.Addresses(), func(x string) bool { return slices.Contains(a.Self.Addresses(), x) }) {
 			unknown := ""
 			if !hasNode(a.Nodes, a.Self.Name) {
@@ -155,14 +156,15 @@ func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
 				"restore it as that node with --node-name %[2]s, or correct /etc/sauh/agent.json", unknown, n.Name)
 		}
 	}
-	for _, n := range a.lost() {
+	for _, n := range a.lostNodes() {
 		p.Lost = append(p.Lost, n.Name)
 	}
 	if _, known := a.Node(a.Self.Name); !known {
 		p.Warnings = append(p.Warnings, "the backup has no node "+a.Self.Name+", so it is added without guests; "+
 			"use --node-name to take the place of another node")
 	}
-	if err := ha.CheckLevels(a.lost()...); err != nil {
+	// CheckLevels fails for nodes that run too old a release of Sauh
+	if err := ha.CheckLevels(a.lostNodes()...); err != nil {
 		p.Warnings = append(p.Warnings, err.Error()+"; such a node may not notice the recovery and start guests a "+
 			"second time, so upgrade Sauh on it before you reconnect it")
 	}
@@ -213,7 +215,7 @@ func (a *Attempt) ageWarnings() (warnings []string) {
 		if _, ok := a.responses[name]; !ok {
 			warnings = append(warnings,
 				"node "+name+" does not respond; if it runs, it will stop its guests on shared storage")
-		} else if !a.knowsGuestsOf(name) {
+		} else if !a.hasAllChangesOf(name) {
 			warnings = append(warnings, "node "+name+" has a different configuration, so it will stop its guests on "+
 				"shared storage; to continue with that configuration, run `sauh cluster recover` there instead")
 		}
@@ -226,9 +228,9 @@ func (a *Attempt) ageWarnings() (warnings []string) {
 	return warnings
 }
 
-// knowsGuestsOf reports whether Source has every change that a survivor has. Otherwise the survivor may run guests that
-// Source places on another node.
-func (a *Attempt) knowsGuestsOf(survivor string) bool {
+// hasAllChangesOf reports whether Source has every change that a survivor has. Otherwise the survivor may run guests
+// that Source places on another node.
+func (a *Attempt) hasAllChangesOf(survivor string) bool {
 	s, ok := a.responses[survivor]
 	current := s.Revision <= configRevision(a.snap) || !a.Restore && !s.newerThan(statusOf(a.snap))
 	return ok && current && !s.Generation.After(a.generation) && !a.generation.After(s.Generation)
@@ -237,9 +239,10 @@ func (a *Attempt) knowsGuestsOf(survivor string) bool {
 // guests predicts what becomes of the other nodes' guests.
 func (a *Attempt) guests() []api.RecoveryGuest {
 	all := a.markers().set.All
-	// If one of these cannot be decoded, HA recovers no guest.
+	// If the HA resources or the protection records (which node may run each HA-managed guest) cannot be decoded, HA
+	// recovers no guest.
 	resources, _ := state.Effective(a.snap, state.HAResourcesKey, pveconf.ParseHAResources)
-	protected, _ := state.ProtectedIn(a.snap)
+	protectionRecords, _ := state.ProtectedIn(a.snap)
 	states := guest.StatesOf(resources.Value)
 	out := []api.RecoveryGuest{}
 	for _, g := range state.GuestsIn(a.snap) {
@@ -247,20 +250,22 @@ func (a *Attempt) guests() []api.RecoveryGuest {
 			continue
 		}
 		local := failover.LocalDisks(g.Config, all)
-		movable := len(local) == 0
-		byHA := movable && (states[g.ID] == pveconf.HAStarted || states[g.ID] == pveconf.HAStopped)
+		canFailOver := len(local) == 0
+		recoveredByHA := canFailOver && (states[g.ID] == pveconf.HAStarted || states[g.ID] == pveconf.HAStopped)
 		replicas, _ := failover.ReplicasOf(a.snap, g.ID, g.Node, local, time.Now())
 		for _, r := range replicas {
-			if !movable && r.Job.Target == a.Self.Name {
-				movable, byHA = true, states[g.ID] == pveconf.HAStarted && r.Lost <= r.Bound && !r.Job.Synchronous
+			// HA fails over to a replica only if the writes that it lacks (Lost) are within the job's limit (Bound).
+			if !canFailOver && r.Job.Target == a.Self.Name {
+				canFailOver, recoveredByHA = true, states[g.ID] == pveconf.HAStarted && r.Lost <= r.Bound &&
+					!r.Job.Synchronous
 			}
 		}
 		row := api.RecoveryGuest{VMID: g.ID, Node: g.Node, Outcome: api.GuestCanFailOver}
 		row.Name, _ = g.Config.Get("name")
 		switch {
-		case !movable || g.Err != nil || a.Self.Witness || a.waitsFor(g.Node):
+		case !canFailOver || g.Err != nil || a.Self.Witness || a.guestsMustWaitFor(g.Node):
 			row.Outcome = api.GuestWaitsForNode
-		case byHA && protected[g.ID].Node == g.Node:
+		case recoveredByHA && protectionRecords[g.ID].Node == g.Node:
 			row.Outcome = api.GuestRecoveredByHA
 		}
 		out = append(out, row)
@@ -268,9 +273,9 @@ func (a *Attempt) guests() []api.RecoveryGuest {
 	return out
 }
 
-// waitsFor reports whether a node's guests must wait for that node to return. The new store then has no liveness record
-// of the node, so HA cannot fence it and does not recover its guests.
-func (a *Attempt) waitsFor(node string) bool {
+// guestsMustWaitFor reports whether a node's guests must wait for that node to return. The new store then has no
+// liveness record of the node, so HA cannot fence it and does not recover its guests.
+func (a *Attempt) guestsMustWaitFor(node string) bool {
 	_, known := a.snap.Get(model.LivePrefix + node)
 	return a.Restore || !known || slices.Contains(a.Survivors, node)
 }
@@ -287,7 +292,7 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 			"run `sauh cluster remove NODE --force`",
 			a.Cluster.Name)
 	}
-	nodes := a.others()
+	nodes := a.otherNodes()
 	if n, ok := a.Node(a.Self.Name); ok && !slices.ContainsFunc(n.Addresses(), func(x string) bool {
 		return slices.Contains(a.Self.Addresses(), x)
 	}) {
@@ -298,7 +303,7 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 		a.responses = map[string]Status{}
 	}
 	querier := Querier{Cluster: a.Cluster.UUID, CA: cmp.Or(a.formerCA, a.CA.Cert), Slowdown: a.Profile.Slowdown}
-	contacts, newest, newestOn := querier.queryAll(ctx, nodes), statusOf(a.snap), ""
+	contacts, newest, newestNode := querier.queryAll(ctx, nodes), statusOf(a.snap), ""
 	for i := 0; i < len(nodes); i++ {
 		name, c := nodes[i].Name, contacts[i]
 		if !c.Connected && (a.Heartbeat == nil || !a.Heartbeat(name)) {
@@ -315,16 +320,16 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 		case c.Status == nil || name == a.Self.Name:
 			refuse("node %s is running; repair the connection to it, or power it off and retry", name)
 		case !a.Restore && c.Status.newerThan(newest):
-			newest, newestOn = *c.Status, name
-			joined := slices.DeleteFunc(slices.Clone(newest.Nodes), func(n model.Node) bool {
+			newest, newestNode = *c.Status, name
+			newMembers := slices.DeleteFunc(slices.Clone(newest.Nodes), func(n model.Node) bool {
 				return n.Name == a.Self.Name || hasNode(nodes, n.Name)
 			})
-			nodes, contacts = append(nodes, joined...), append(contacts, querier.queryAll(ctx, joined)...)
+			nodes, contacts = append(nodes, newMembers...), append(contacts, querier.queryAll(ctx, newMembers)...)
 		}
 	}
-	if a.outdated = newestOn != ""; a.outdated {
+	if a.outdated = newestNode != ""; a.outdated {
 		refuse("node %s is running and has a newer configuration; run `%s` there",
-			newestOn, recoverCommand(newestOn, newest, append([]string{a.Self.Name}, reachable...)))
+			newestNode, recoverCommand(newestNode, newest, append([]string{a.Self.Name}, reachable...)))
 	}
 	if slices.ContainsFunc(reachable, func(name string) bool { return !slices.Contains(a.Survivors, name) }) {
 		names := strings.Join(reachable, ",")
@@ -345,13 +350,14 @@ func recoverCommand(node string, s Status, running []string) string {
 	return "sauh cluster recover --survivors " + strings.Join(survivors, ",")
 }
 
-// Observe watches the network and the shared storages for as long as a lease can last. It fails if a lost node shows
-// any sign of life.
+// Observe watches the network and the shared storages, to which running nodes write periodic health probes, for as long
+// as a node's lease to run HA-managed guests can last. It fails if a lost node shows any sign of life.
 func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 	b := a.markers()
-	probes := func(name string) (map[string][]byte, error) { return b.read(ctx, name, healthGroup) }
+	readHealthMarkers := func(name string) (map[string][]byte, error) { return b.read(ctx, name, healthGroup) }
 	logf("checking for %s that the lost nodes stay unresponsive", a.Profile.TakeoverDelay().Round(time.Second))
-	before, _ := forEachParallel(b.names(), probes) // TakeOver later reports the storages that do not respond
+	// TakeOver later reports the storages that do not respond
+	before, _ := forEachParallel(b.storageNames(), readHealthMarkers)
 	for end, last := time.Now().Add(a.Profile.TakeoverDelay()), false; !last; {
 		last = time.Now().After(end)
 		if _, err := a.checkNetwork(ctx); err != nil {
@@ -362,11 +368,11 @@ func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 		}
 	}
 	responding := slices.Sorted(maps.Keys(before))
-	after, _ := forEachParallel(responding, probes)
+	after, _ := forEachParallel(responding, readHealthMarkers)
 	claims, _ := forEachParallel(responding, func(name string) ([]generation.Marker, error) {
 		return b.claims(ctx, name)
 	})
-	unresponsive := a.lost()
+	unresponsive := a.lostNodes()
 	if a.Quorate == nil {
 		// without a store, this machine runs no storage probes, so a probe under its name comes from another machine
 		unresponsive = append(unresponsive, a.Self)
@@ -380,14 +386,15 @@ func (a *Attempt) Observe(ctx context.Context, logf guest.Logf) error {
 			}
 		}
 		for _, m := range claims[name] {
-			if m.After(a.newest) {
-				a.newest = m.Generation
+			if m.After(a.newestOnStorage) {
+				a.newestOnStorage = m.Generation
 			}
 		}
 	}
-	if !a.Restore && a.newest.After(a.generation) {
+	if !a.Restore && a.newestOnStorage.After(a.generation) {
 		return model.Errorf(model.ErrConflict, "cluster %s was already recovered on node %s; "+
-			"run `sauh cluster key` there, and `sauh cluster join` on this node", a.Cluster.Name, a.newest.Node)
+			"run `sauh cluster key` there, and `sauh cluster join` on this node", a.Cluster.Name,
+			a.newestOnStorage.Node)
 	}
 	return nil
 }

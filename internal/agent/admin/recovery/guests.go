@@ -39,7 +39,7 @@ func (w *Watcher) stopSharedGuests() {
 	if slices.Contains(w.Successor().Survivors, w.Node) {
 		return
 	}
-	b, unreadable := w.markers()
+	b, storageCfgErr := w.markers()
 	ids := slices.AppendSeq(w.Processes.UnknownIDs(), maps.Keys(w.Processes.List()))
 	for _, id := range (state.Guests{Node: w.Node, Cache: w.Cache}).Of(w.Node) {
 		if !slices.Contains(ids, id) { // a stopped container may be mounted
@@ -47,7 +47,7 @@ func (w *Watcher) stopSharedGuests() {
 		}
 	}
 	for _, id := range ids {
-		if disks := w.disksOf(id); unreadable == nil && len(b.writtenBy(disks)) == 0 {
+		if disks := w.disksOf(id); storageCfgErr == nil && len(b.storagesWrittenBy(disks)) == 0 {
 			continue
 		}
 		if killed, err := w.kill(id); err != nil {
@@ -75,16 +75,16 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guardState GuardStat
 	if err != nil {
 		return err
 	}
-	b, unreadable := w.markers()
-	fences, failed := forEachParallel(b.names(), func(name string) (uint64, error) {
-		if _, err := w.step(ctx, b, name); err != nil {
+	b, storageCfgErr := w.markers()
+	fenceEpochs, failed := forEachParallel(b.storageNames(), func(name string) (uint64, error) {
+		if _, err := w.advanceClaim(ctx, b, name); err != nil {
 			return 0, err
 		}
-		// write the claim first, then read the other generations' markers
-		if _, err := w.step(ctx, b, name); err != nil {
+		// the first call has written this generation's claim; the second reads the other generations' markers
+		if _, err := w.advanceClaim(ctx, b, name); err != nil {
 			return 0, err
 		}
-		return b.fencedAt(ctx, name, w.Node)
+		return b.fenceEpoch(ctx, name, w.Node)
 	})
 	if w.Successor() != nil {
 		return nil // a later generation exists; the caller ends this node's membership
@@ -94,16 +94,17 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guardState GuardStat
 	}
 	for _, g := range (state.Guests{Node: w.Node, Cache: w.Cache}).Local() {
 		why := ""
+		// a key under IntentPrefix is the record of a migration in progress
 		if _, migrating := snap.Get(model.IntentPrefix + g.ID.String()); migrating {
 			why = "it was being migrated"
 		}
-		for _, name := range b.writtenBy(g.Config.Disks()) {
-			_, checked := fences[name]
-			if guardState.Protects(g.ID) && (!checked || p.EarlierRelease && !b.hasFiles(name)) {
+		for _, name := range b.storagesWrittenBy(g.Config.Disks()) {
+			_, checked := fenceEpochs[name]
+			if guardState.Protects(g.ID) && (!checked || p.EarlierRelease && !b.isFileBased(name)) {
 				why = "storage " + name + " cannot show whether a lost node has taken it over"
 			}
 		}
-		if guardState.Protects(g.ID) && (unreadable != nil || g.Err != nil) {
+		if guardState.Protects(g.ID) && (storageCfgErr != nil || g.Err != nil) {
 			why = "its storages are unknown"
 		}
 		if why == "" {
@@ -115,13 +116,15 @@ func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guardState GuardStat
 			logf("WARN: stopped guest %s, because %s", g.ID, why)
 		}
 	}
-	return w.setEpoch(ctx, own, guardState, slices.Max(slices.AppendSeq([]uint64{0}, maps.Values(fences))), logf)
+	return w.setEpoch(ctx, own, guardState, slices.Max(slices.AppendSeq([]uint64{0}, maps.Values(fenceEpochs))), logf)
 }
 
 // firstWriteTimeout is how long a new single-member store may take to elect its leader and accept a write.
 const firstWriteTimeout = 15 * time.Second
 
 // setEpoch keeps the node's epoch, so that the guard resumes its guests, or raises it, so that the guard kills them.
+// markerEpoch is the highest epoch in the node's fence markers, the records on shared storage that tell it that it was
+// fenced.
 func (w *Watcher) setEpoch(
 	ctx context.Context, own generation.Generation, guardState GuardState, markerEpoch uint64, logf guest.Logf,
 ) error {

@@ -52,7 +52,7 @@ func (a *Attempt) Stage(ctx context.Context, paths nodeconfig.Paths, log *slog.L
 			errors.New("an earlier recovery is incomplete; restart the agent with `systemctl restart sauh-agent`")
 	}
 	now := time.Now()
-	p := &Pending{EarlierRelease: ha.CheckLevels(a.lost()...) != nil}
+	p := &Pending{EarlierRelease: ha.CheckLevels(a.lostNodes()...) != nil}
 	if a.Restore {
 		pair, err := a.CA.Issue(a.Self.Name, []string{a.Self.Mgmt, a.Self.Cluster}, now)
 		if err == nil {
@@ -64,7 +64,7 @@ func (a *Attempt) Stage(ctx context.Context, paths nodeconfig.Paths, log *slog.L
 		p.CA, p.Cert = certs.EncodeCert(a.CA.Cert), certs.EncodeCert(pair.Cert)
 		a.Self.Certificate, a.Self.PublicKey = certs.Fingerprint(pair.Cert), certs.KeyID(pair.Cert)
 	}
-	self, g := a.record(), a.next(now)
+	self, g := a.selfRecord(), a.nextGeneration(now)
 	p.Membership = nodeconfig.Membership{
 		Node: self, Cluster: a.Cluster, Initial: map[string][]string{self.Name: membership.PeerURLs(self)},
 		Existing: true,

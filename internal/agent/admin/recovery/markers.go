@@ -36,8 +36,8 @@ func (b sharedMarkers) nameOf(node string) string {
 
 func (b sharedMarkers) claimPrefix() string { return fenceGroup + "generation-" + b.nameOf("") + "-" }
 
-// names lists the shared storages for guest disks that this node may use.
-func (b sharedMarkers) names() (names []string) {
+// storageNames lists the shared storages for guest disks that this node may use.
+func (b sharedMarkers) storageNames() (names []string) {
 	for _, s := range b.set.All {
 		disks := slices.Contains(s.Content, storage.Images) || slices.Contains(s.Content, storage.RootDir)
 		if s.Shared && s.Unsupported == "" && !s.Disable && s.OnNode(b.set.Node) && disks {
@@ -47,8 +47,8 @@ func (b sharedMarkers) names() (names []string) {
 	return names
 }
 
-// writtenBy lists the shared storages that hold one of the writable disks.
-func (b sharedMarkers) writtenBy(disks []pveconf.Disk) []string {
+// storagesWrittenBy lists the shared storages that hold one of the writable disks.
+func (b sharedMarkers) storagesWrittenBy(disks []pveconf.Disk) []string {
 	writable := slices.DeleteFunc(slices.Clone(disks), func(d pveconf.Disk) bool { return d.CDROM || d.ReadOnly })
 	return slices.DeleteFunc(b.set.NamesOf(writable), func(name string) bool {
 		return !slices.ContainsFunc(b.set.All, func(s pveconf.Storage) bool { return s.ID == name && s.Shared })
@@ -133,9 +133,9 @@ func (b sharedMarkers) claim(ctx context.Context, name string, m generation.Mark
 	return b.write(ctx, name, fmt.Sprintf("%s%d-%s", b.claimPrefix(), m.Number, m.Node), state.MustJSON(m))
 }
 
-// fencedAt returns the epoch in a node's fence marker, 0 if there is none. Like SBD's poison pill, a fence marker tells
-// a node that it was fenced. The epoch is a counter that rises with each fencing.
-func (b sharedMarkers) fencedAt(ctx context.Context, name, node string) (uint64, error) {
+// fenceEpoch returns the epoch in a node's fence marker, 0 if there is none. Like SBD's poison pill, a fence marker
+// tells a node that it was fenced. The epoch is a counter that rises with each fencing.
+func (b sharedMarkers) fenceEpoch(ctx context.Context, name, node string) (uint64, error) {
 	marker := fenceGroup + b.nameOf(node)
 	values, err := b.read(ctx, name, marker)
 	epoch, _ := lease.ParseFenceMarker(values[marker]) // the node's self-fencing daemon also ignores an invalid marker
@@ -146,9 +146,9 @@ func (b sharedMarkers) fence(ctx context.Context, name, node string, epoch uint6
 	return b.write(ctx, name, fenceGroup+b.nameOf(node), lease.FormatFenceMarker(epoch))
 }
 
-// hasFiles reports whether a storage is file-based, that is, has a path for fence markers. Every release of Sauh writes
-// fence markers to such storages.
-func (b sharedMarkers) hasFiles(name string) bool {
+// isFileBased reports whether a storage has a file path for fence markers. Every release of Sauh writes fence markers
+// to such storages.
+func (b sharedMarkers) isFileBased(name string) bool {
 	d, err := b.set.Driver(name)
 	return err == nil && d.FenceMarkerPath(b.nameOf("")) != ""
 }

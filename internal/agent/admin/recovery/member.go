@@ -66,8 +66,8 @@ func (m *Member) Complete(ctx context.Context, logf guest.Logf) error {
 	return finish(m.Paths)
 }
 
-// A superseded node waits up to startsInProgress for starts that had passed their last check, and looks for their
-// processes every startsPoll.
+// A node whose generation was superseded by a later one waits up to startsInProgress for guest starts that had passed
+// their last check, and looks for their processes every startsPoll.
 const (
 	startsInProgress = 45 * time.Second
 	startsPoll       = 100 * time.Millisecond
@@ -89,8 +89,8 @@ func (m *Member) Retire(ctx context.Context, endLease func()) {
 	}
 }
 
-// mayLaunch reports whether an operation in progress may still start a guest's process. The three kinds listed here
-// never do, and may block forever waiting for the earlier generation's quorum.
+// mayLaunch reports whether an operation that holds a guest's lock may still start the guest's process. The three kinds
+// listed here never do, and may block forever waiting for the earlier generation's quorum.
 func (m *Member) mayLaunch() bool {
 	for _, holder := range m.Locks.Holders() {
 		if !slices.Contains([]string{guest.LockInterrupted, guest.LockCleanup, guest.LockReplication}, holder) {

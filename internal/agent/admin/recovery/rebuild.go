@@ -20,11 +20,12 @@ import (
 	"sauh.dev/sauh/internal/core/replica"
 )
 
-// next returns the generation, the identity of the rebuilt cluster, that the attempt starts at the time now.
-func (a *Attempt) next(now time.Time) generation.Generation {
+// nextGeneration returns the generation, the identity of the rebuilt cluster, that the attempt starts at the time now.
+// Its epochs (the nodes' fencing counters) begin above all earlier ones.
+func (a *Attempt) nextGeneration(now time.Time) generation.Generation {
 	newest, epoch := a.generation, uint64(max(a.Dump.Revision, 0))
-	if a.newest.After(newest) {
-		newest = a.newest
+	if a.newestOnStorage.After(newest) {
+		newest = a.newestOnStorage
 	}
 	liveRecords, _ := storecache.List[model.Live](a.snap, model.LivePrefix) // Attempt.records drops the unreadable ones
 	for _, live := range liveRecords {
@@ -32,7 +33,9 @@ func (a *Attempt) next(now time.Time) generation.Generation {
 	}
 	g := generation.Next(a.Self.Name, now.Unix(), newest, epoch)
 	g.Started = now.Unix()
-	g.Survivors = slices.DeleteFunc(slices.Clone(a.Survivors), func(name string) bool { return !a.knowsGuestsOf(name) })
+	g.Survivors = slices.DeleteFunc(slices.Clone(a.Survivors), func(name string) bool {
+		return !a.hasAllChangesOf(name)
+	})
 	return g
 }
 
@@ -47,11 +50,12 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 		}
 		if node, ok := strings.CutPrefix(kv.Key, model.LivePrefix); ok {
 			var live model.Live
-			if json.Unmarshal(kv.Value, &live) != nil || node != a.Self.Name && a.waitsFor(node) {
+			if json.Unmarshal(kv.Value, &live) != nil || node != a.Self.Name && a.guestsMustWaitFor(node) {
 				continue
 			}
 			if node != a.Self.Name {
 				live = lease.Fence(live, a.Self.Name)
+				// an empty Covers makes the fence apply to all guests of the node
 				live.Epoch, live.Covers = g.FirstEpoch(), ""
 				kv.Value = state.MustJSON(live)
 			}
@@ -67,7 +71,8 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 			r.Synchronous.Former, r.Synchronous.Partial = false, true // a resync may have begun, too
 			kv.Value = state.MustJSON(r)
 		}
-		if a.Restore && kv.Key == state.TicketKeysKey { // nodes that were removed since the backup know them
+		// replace the keys that sign login tickets, because nodes that were removed since the backup know them
+		if a.Restore && kv.Key == state.TicketKeysKey {
 			kv.Value = state.NewTicketKeys(time.Now())
 		}
 		if kv.Key == backupjobs.JobsKey {
@@ -76,11 +81,11 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 		kvs = append(kvs, kv)
 	}
 	slices.SortStableFunc(kvs, func(x, y store.KV) int { return cmp.Compare(x.CreateRevision, y.CreateRevision) })
-	for _, n := range a.others() {
+	for _, n := range a.otherNodes() {
 		kvs = append(kvs, store.KV{Key: model.NodePrefix + n.Name, Value: state.MustJSON(n.AsLost())})
 	}
 	return append(kvs,
-		store.KV{Key: model.NodePrefix + a.Self.Name, Value: state.MustJSON(a.record())},
+		store.KV{Key: model.NodePrefix + a.Self.Name, Value: state.MustJSON(a.selfRecord())},
 		store.KV{Key: generation.Key, Value: state.MustJSON(g)})
 }
 
@@ -110,8 +115,8 @@ func (a *Attempt) withoutReplay(g state.Guest) (file []byte, warning string) {
 		conf.Parent())
 }
 
-// record returns this node's record for the new store, in which it is the only voter.
-func (a *Attempt) record() model.Node {
+// selfRecord returns this node's record for the new store, in which it is the only voter.
+func (a *Attempt) selfRecord() model.Node {
 	n := a.Self
 	n.Votes, n.MemberID, n.Lost, n.Leaving, n.Joining = 1, "", false, false, false
 	if old, ok := a.Node(n.Name); ok {

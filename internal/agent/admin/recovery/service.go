@@ -108,24 +108,24 @@ func (s *Service) attempt(m *Member, d dump.Dump, survivors []string) (*Attempt,
 }
 
 func (s *Service) planRecovery(ctx context.Context, m *Member, survivors []string) (*Attempt, api.RecoveryPlan, error) {
-	at, err := s.attempt(m, m.dump(), survivors)
+	attempt, err := s.attempt(m, m.dump(), survivors)
 	if err != nil {
 		return nil, api.RecoveryPlan{}, err
 	}
 	var found bool
-	if at.Self, found = at.Node(m.Node); !found {
+	if attempt.Self, found = attempt.Node(m.Node); !found {
 		// The node has deleted its record in order to leave. Its guests are gone, but it still has the configuration.
 		ms, err := nodeconfig.LoadMembership(s.Paths.Membership())
 		if err != nil || ms == nil {
 			return nil, api.RecoveryPlan{}, cmp.Or(err, ErrChanged)
 		}
-		at.Self = ms.Node
+		attempt.Self = ms.Node
 	}
 	// The record may be older than the certificate or the addresses, which change without quorum.
-	at.Self.Certificate, at.Self.PublicKey = certs.Fingerprint(m.Certs.Cert()), certs.KeyID(m.Certs.Cert())
-	at.Self.Cluster, at.Self.Mgmt = m.Addresses[0].String(), m.Addresses[len(m.Addresses)-1].String()
-	plan, err := at.Plan(ctx)
-	return at, plan, err
+	attempt.Self.Certificate, attempt.Self.PublicKey = certs.Fingerprint(m.Certs.Cert()), certs.KeyID(m.Certs.Cert())
+	attempt.Self.Cluster, attempt.Self.Mgmt = m.Addresses[0].String(), m.Addresses[len(m.Addresses)-1].String()
+	plan, err := attempt.Plan(ctx)
+	return attempt, plan, err
 }
 
 // PlanRecovery implements api.Recovery.
@@ -155,7 +155,7 @@ func (s *Service) Recover(ctx context.Context, cluster string, survivors []strin
 	if cluster != m.Cluster.Name {
 		return "", model.Invalidf("clustername", "this node is in cluster %s, not %q", m.Cluster.Name, cluster)
 	}
-	at, plan, err := s.planRecovery(ctx, m, survivors)
+	attempt, plan, err := s.planRecovery(ctx, m, survivors)
 	if err != nil {
 		return "", err
 	}
@@ -164,7 +164,7 @@ func (s *Service) Recover(ctx context.Context, cluster string, survivors []strin
 	}
 	return s.Tasks.Start(ctx, "clusterrecover", cluster, func(ctx context.Context, t *task.Task) error {
 		defer s.busy.Unlock()
-		return s.startGeneration(ctx, m, at, t.Logf)
+		return s.startGeneration(ctx, m, attempt, t.Logf)
 	})
 }
 
@@ -182,20 +182,22 @@ func (s *Service) Restore(ctx context.Context, r api.RestoreRequest, backup io.R
 			"use an unchanged file from `sauh cluster backup` or `sauh cluster snapshots`", err)
 	}
 	m, memberErr := s.Member()
-	at, err := s.attempt(m, d, r.Survivors)
+	attempt, err := s.attempt(m, d, r.Survivors)
 	if err != nil {
 		return api.RecoveryPlan{}, err
 	}
-	name, err := s.checkRestorable(m, memberErr, at.Cluster)
+	name, err := s.checkRestorable(m, memberErr, attempt.Cluster)
 	if err != nil {
 		return api.RecoveryPlan{}, err
 	}
-	if at.Self, err = s.Self(ctx, cmp.Or(r.NodeName, name)); err != nil {
+	if attempt.Self, err = s.Self(ctx, cmp.Or(r.NodeName, name)); err != nil {
 		return api.RecoveryPlan{}, err
 	}
-	at.Restore = true
-	at.Storages = storages.New(storages.Deps{Node: at.Self.Name, Profile: at.Profile, Mounts: s.Paths.Mounts()})
-	plan, err := at.Plan(ctx)
+	attempt.Restore = true
+	attempt.Storages = storages.New(storages.Deps{
+		Node: attempt.Self.Name, Profile: attempt.Profile, Mounts: s.Paths.Mounts(),
+	})
+	plan, err := attempt.Plan(ctx)
 	if err != nil || r.DryRun {
 		return plan, err
 	}
@@ -204,8 +206,10 @@ func (s *Service) Restore(ctx context.Context, r api.RestoreRequest, backup io.R
 	}
 	// Run the restore as a task, so that a stopping agent waits for it. The task's ID would be of no use to the caller,
 	// because the node's name may change.
-	upid, err := s.Tasks.Start(ctx, "clusterrestore", at.Cluster.Name, func(ctx context.Context, t *task.Task) error {
-		return s.startGeneration(ctx, m, at, t.Logf)
+	upid, err := s.Tasks.Start(ctx, "clusterrestore", attempt.Cluster.Name, func(
+		ctx context.Context, t *task.Task,
+	) error {
+		return s.startGeneration(ctx, m, attempt, t.Logf)
 	})
 	if err != nil {
 		return plan, err
@@ -230,7 +234,7 @@ func (s *Service) checkRestorable(m *Member, memberErr error, backup model.Clust
 		return "", model.Errorf(model.ErrExists, "this node is a member of cluster %s, which has quorum; "+
 			"a backup can only replace a cluster that is lost", ms.Cluster.Name)
 	case m != nil && !m.Damaged:
-		if _, incomplete := NewSource(m.dump()); incomplete == nil {
+		if _, incompleteErr := NewSource(m.dump()); incompleteErr == nil {
 			return "", model.Errorf(model.ErrExists, "this node still has the current configuration of cluster %s; "+
 				"run `sauh cluster recover` instead", ms.Cluster.Name)
 		}
@@ -239,8 +243,8 @@ func (s *Service) checkRestorable(m *Member, memberErr error, backup model.Clust
 }
 
 // startGeneration replaces the member old, or none, by the only voter of a new generation. Guests keep running.
-func (s *Service) startGeneration(ctx context.Context, old *Member, at *Attempt, logf guest.Logf) error {
-	if err := at.Observe(ctx, logf); err != nil {
+func (s *Service) startGeneration(ctx context.Context, old *Member, attempt *Attempt, logf guest.Logf) error {
+	if err := attempt.Observe(ctx, logf); err != nil {
 		return err
 	}
 	if old != nil {
@@ -248,12 +252,12 @@ func (s *Service) startGeneration(ctx context.Context, old *Member, at *Attempt,
 			return err
 		}
 	}
-	logf("building a new store from %d records", len(at.Dump.KVs))
-	pending, err := at.Stage(ctx, s.Paths, s.Log.With("part", "store"))
+	logf("building a new store from %d records", len(attempt.Dump.KVs))
+	pending, err := attempt.Stage(ctx, s.Paths, s.Log.With("part", "store"))
 	if err != nil {
 		return err
 	}
-	if old != nil && (old.Quorate() || !at.Restore && old.Cache.Snapshot().Revision() != at.Dump.Revision) {
+	if old != nil && (old.Quorate() || !attempt.Restore && old.Cache.Snapshot().Revision() != attempt.Dump.Revision) {
 		err = ErrChanged
 	} else {
 		err = s.Replace(context.WithoutCancel(ctx), old, pending, logf)
@@ -262,7 +266,7 @@ func (s *Service) startGeneration(ctx context.Context, old *Member, at *Attempt,
 		return errors.Join(err, discard(s.Paths))
 	}
 	if err == nil {
-		logf("cluster %s has quorum, and node %s is its only voter", at.Cluster.Name, at.Self.Name)
+		logf("cluster %s has quorum, and node %s is its only voter", attempt.Cluster.Name, attempt.Self.Name)
 	}
 	return err
 }

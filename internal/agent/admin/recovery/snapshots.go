@@ -96,7 +96,7 @@ func SnapshotsIn(p nodeconfig.Paths) Snapshots { return Snapshots(filepath.Join(
 
 func (s Snapshots) path(name string) string { return filepath.Join(string(s), name+snapshotSuffix) }
 
-// Run saves a snapshot at once, periodically, after an element on urgent, and when ctx is done, each time only if the
+// Run saves a snapshot at once, periodically, after a receive from urgent, and when ctx is done, each time only if the
 // configuration has changed.
 func (s Snapshots) Run(ctx context.Context, current func() dump.Dump, urgent <-chan struct{}, log *slog.Logger) {
 	d := current()

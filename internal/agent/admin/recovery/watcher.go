@@ -115,7 +115,8 @@ func (w *Watcher) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for first := true; ctx.Err() == nil; first = false {
-		// A node that renews its lease in this store has not started another one. At first, all nodes count as online.
+		// A node that renews its lease in this store cannot be in another generation, so only the others are queried.
+		// The first round queries all nodes, because they all count as online at startup.
 		absent := slices.DeleteFunc(state.Roster{Cache: w.Cache}.Nodes(), func(n model.Node) bool {
 			return n.Name == w.Node || !first && w.Online(n.Name)
 		})
@@ -137,14 +138,14 @@ func (w *Watcher) markers() (sharedMarkers, error) {
 // toPoll lists the storages that this node's guests write to or that are still to be claimed. If all is set, it lists
 // all shared storages.
 func (w *Watcher) toPoll(b sharedMarkers, all bool) []string {
-	own, _ := generationIn(w.Cache.Snapshot()) // step reports the error
+	own, _ := generationIn(w.Cache.Snapshot()) // advanceClaim reports the error
 	w.mu.Lock()
-	names := slices.DeleteFunc(b.names(), func(name string) bool {
+	names := slices.DeleteFunc(b.storageNames(), func(name string) bool {
 		return !all && (own.Number == 0 || w.settled[name])
 	})
 	w.mu.Unlock()
 	for id := range w.Processes.List() {
-		names = append(names, b.writtenBy(w.disksOf(id))...)
+		names = append(names, b.storagesWrittenBy(w.disksOf(id))...)
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
@@ -172,7 +173,7 @@ func (w *Watcher) pollStorage(ctx context.Context, b sharedMarkers, name string)
 		return
 	}
 	defer w.pollInFlight.Delete(name)
-	if _, err := w.step(ctx, b, name); err != nil && ctx.Err() == nil {
+	if _, err := w.advanceClaim(ctx, b, name); err != nil && ctx.Err() == nil {
 		// the storage's health probe reports the failure to the user
 		w.Log.Debug("cannot check the generation markers", "storage", name, "err", err)
 	}
@@ -192,23 +193,23 @@ func (w *Watcher) pollNodes(ctx context.Context, nodes []model.Node) {
 	if err != nil || ownErr != nil {
 		return
 	}
-	var rivals []model.Node
+	var inOtherGenerations []model.Node
 	for i, c := range querier.queryAll(ctx, nodes) {
-		later := c.Status != nil && c.Status.Generation.After(own)
+		isLaterGeneration := c.Status != nil && c.Status.Generation.After(own)
 		switch {
 		// A restored node has a new key, so its certificate is not a member's. But removed nodes know the CA's key too,
 		// so a signature by the CA is trusted only if this node has no quorum.
-		case later && (w.IsMember(c.Cert) == nil || !w.Quorate()):
+		case isLaterGeneration && (w.IsMember(c.Cert) == nil || !w.Quorate()):
 			w.markSuperseded(c.Status.Generation, "node "+nodes[i].Name)
-		case c.Status != nil && (c.Status.Superseded || !later && !own.After(c.Status.Generation)):
+		case c.Status != nil && (c.Status.Superseded || !isLaterGeneration && !own.After(c.Status.Generation)):
 			// The node is leaving the earlier generation, or has just joined this one.
-		case later, c.Cert != nil && nodes[i].Lost:
-			rivals = append(rivals, nodes[i])
+		case isLaterGeneration, c.Cert != nil && nodes[i].Lost:
+			inOtherGenerations = append(inOtherGenerations, nodes[i])
 		}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.inOtherGenerations = rivals
+	w.inOtherGenerations = inOtherGenerations
 }
 
 // NodesInOtherGenerations lists the nodes that ran as members of another generation at the last poll, and have not
@@ -241,9 +242,10 @@ func (w *Watcher) YieldTo(ctx context.Context, endpoints []string) bool {
 	return w.Successor() != nil
 }
 
-// step reads a storage's markers, and does what they call for. It returns how long to wait before the next step, or 0
-// if guests may start on the storage.
-func (w *Watcher) step(ctx context.Context, b sharedMarkers, name string) (delay time.Duration, err error) {
+// advanceClaim reads a storage's generation markers and takes the next step: it writes this generation's marker
+// (Claim), waits for earlier generations to notice it (Wait), rewrites it as settled (Settle), or gives way to a later
+// generation (Yield). It returns how long to wait before the next step, or 0 if guests may start on the storage.
+func (w *Watcher) advanceClaim(ctx context.Context, b sharedMarkers, name string) (delay time.Duration, err error) {
 	own, err := generationIn(w.Cache.Snapshot())
 	if err != nil {
 		return 0, err
@@ -293,11 +295,11 @@ func (w *Watcher) recordStep(name string, step generation.Step, err error) {
 }
 
 // dropStaleFence resets a fence marker for this node that an earlier generation left on a storage which was unavailable
-// during the recovery. Otherwise the guard (the node's self-fencing daemon) would conclude that the node was fenced,
-// the next time it freezes the node's guests.
+// during the recovery. The marker's epoch (the node's fencing counter) is higher than the current one, so the guard
+// (the node's self-fencing daemon) would conclude that the node was fenced, the next time it freezes the node's guests.
 func (w *Watcher) dropStaleFence(ctx context.Context, b sharedMarkers, name string) {
-	fenced, err := b.fencedAt(ctx, name, w.Node)
-	if epoch, valid := w.Lease.Valid(); err == nil && valid && fenced > epoch {
+	markerEpoch, err := b.fenceEpoch(ctx, name, w.Node)
+	if epoch, valid := w.Lease.Valid(); err == nil && valid && markerEpoch > epoch {
 		err = b.fence(ctx, name, w.Node, epoch)
 	}
 	if err != nil {
@@ -325,7 +327,7 @@ func (w *Watcher) Admit(
 	ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.FenceMarker, logf guest.Logf,
 ) error {
 	b := sharedMarkers{w.Cluster.UUID, set}
-	names := b.writtenBy(conf.Disks())
+	names := b.storagesWrittenBy(conf.Disks())
 	_, failed := forEachParallel(names, func(name string) (struct{}, error) {
 		w.writeFences(ctx, b, name, fenced)
 		return struct{}{}, w.await(ctx, b, name, logf)
@@ -341,7 +343,7 @@ func (w *Watcher) Admit(
 // writeFences writes fence markers to a storage that is not file-based. No guard reads them there, but a later cluster
 // recovery does.
 func (w *Watcher) writeFences(ctx context.Context, b sharedMarkers, name string, fenced []ha.FenceMarker) {
-	if b.hasFiles(name) {
+	if b.isFileBased(name) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, w.Profile.Stretch(fenceTimeout))
@@ -362,7 +364,7 @@ func (w *Watcher) writeFences(ctx context.Context, b sharedMarkers, name string,
 // await returns when guests may start on a storage.
 func (w *Watcher) await(ctx context.Context, b sharedMarkers, name string, logf guest.Logf) error {
 	for logged := false; ; logged = true {
-		delay, err := w.step(ctx, b, name)
+		delay, err := w.advanceClaim(ctx, b, name)
 		if err != nil || delay == 0 {
 			return err
 		}
@@ -382,7 +384,7 @@ func (w *Watcher) AwaitStorages(ctx context.Context, logf guest.Logf) error {
 	if err != nil {
 		return err
 	}
-	_, _ = forEachParallel(b.names(), func(name string) (struct{}, error) { // Run keeps trying the others
+	_, _ = forEachParallel(b.storageNames(), func(name string) (struct{}, error) { // Run keeps trying the others
 		return struct{}{}, w.await(ctx, b, name, logf)
 	})
 	return w.errIfSuperseded()

@@ -155,7 +155,7 @@ func (s *Service) fence(
 			return live, model.Errorf(model.ErrBusy, "node %s may still be running guests: %s; retry later",
 				node, verdict.Reason)
 		}
-		recovering := unresponsiveFor < 2*s.TakeoverDelay && ownsProtectedGuest(s.Cache.Snapshot(), node)
+		awaitingHA := unresponsiveFor < 2*s.TakeoverDelay && ownsSelfFencedGuest(s.Cache.Snapshot(), node)
 		// The last heartbeat of a node that was powered off can be later than its last renewal.
 		lastSeen := s.lastSeen(node)
 		seenRecently := lastSeen != 0 && sys.BootTime()-lastSeen < s.TakeoverDelay
@@ -164,7 +164,7 @@ func (s *Service) fence(
 				"power it off, or repair its connection to the cluster", node)
 		}
 		if !verdict.TakeoverAllowed || !verdict.Live.CleanShutdown &&
-			(unresponsiveFor < s.TakeoverDelay || recovering || seenRecently) {
+			(unresponsiveFor < s.TakeoverDelay || awaitingHA || seenRecently) {
 			if !logged {
 				logf("waiting for the lease of node %s to expire, and for HA to recover its guests", node)
 			}
@@ -195,16 +195,16 @@ func (s *Service) lastSeen(node string) (at time.Duration) {
 	return at
 }
 
-func isProtectedOn(snap storecache.Snapshot, id model.VMID, node string) bool {
-	// A protection record states that a node's guard (its self-fencing daemon) freezes the guest when the lease
-	// expires. A record that cannot be decoded counts as not protected.
+func isSelfFencedOn(snap storecache.Snapshot, id model.VMID, node string) bool {
+	// The guest's protection record names the node whose guard (its self-fencing daemon) freezes the guest when the
+	// lease expires. A record that cannot be decoded names no node.
 	protected, _ := storecache.Get[model.Protected](snap, model.ProtectedPrefix+id.String())
 	return protected.Value.Node == node
 }
 
-func ownsProtectedGuest(snap storecache.Snapshot, node string) bool {
+func ownsSelfFencedGuest(snap storecache.Snapshot, node string) bool {
 	return slices.ContainsFunc(state.GuestsBelow(snap, node+"/"), func(g state.Guest) bool {
-		return isProtectedOn(snap, g.ID, node)
+		return isSelfFencedOn(snap, g.ID, node)
 	})
 }
 
@@ -228,7 +228,7 @@ func orphanTxn(
 		orphan := model.Orphan{
 			VMID: id, Kind: model.KindOfKey(kv.Key), Node: node, At: now, Config: kv.Value, Epoch: live.Value.Epoch,
 			Identity: state.IdentityIn(snap, id),
-			Stopped:  !migrating && (allStopped || live.Revision != 0 && isProtectedOn(snap, id, node)),
+			Stopped:  !migrating && (allStopped || live.Revision != 0 && isSelfFencedOn(snap, id, node)),
 		}
 		addChanges(&txn, snap, orphan.Changes())
 		ids = append(ids, id)

@@ -57,18 +57,18 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 	if err != nil {
 		return err
 	}
-	found := s.inspectDisks(ctx, o, set)
-	if err := s.checkRestore(o, found, r); err != nil {
+	inventory := s.inspectDisks(ctx, o, set)
+	if err := s.checkRestore(o, inventory, r); err != nil {
 		return err
 	}
 	file := o.Raw
 	if o.Err == nil {
-		if file, err = found.adaptConfig(o.Config.Clone()); err != nil {
+		if file, err = inventory.adaptConfig(o.Config.Clone()); err != nil {
 			return fmt.Errorf("restore guest %s: %w", o.ID, err)
 		}
 	}
 	err = s.commit(ctx, "restore guest "+o.ID.String(), func(snap storecache.Snapshot) ([]model.KeyChange, error) {
-		return s.restoreChanges(snap, o, file, found.replicas)
+		return s.restoreChanges(snap, o, file, inventory.replicas)
 	})
 	if err != nil {
 		return err
@@ -79,10 +79,10 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 	if _, reused := s.Cache.Snapshot().Get(model.NodePrefix + o.Node); !reused && o.Record.Epoch != 0 {
 		s.Protector.WriteMarkers(ctx, o.Config, set, []ha.FenceMarker{{Node: o.Node, Epoch: o.Record.Epoch}})
 	}
-	for _, loss := range found.losses() {
+	for _, loss := range inventory.losses() {
 		logf("WARN: guest %s: %s", o.ID, loss)
 	}
-	for _, cd := range found.ejected {
+	for _, cd := range inventory.ejected {
 		logf("NOTE: guest %s: ejected %s, which node %s does not have", o.ID, cd.Volume, s.Node)
 	}
 	logf("guest %s is now on node %s", o.ID, s.Node)
@@ -91,21 +91,21 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 
 // checkRestore returns an error if a shared storage is unreachable, or if the request lacks confirmations that the
 // restore needs. One error names all missing confirmations.
-func (s *Service) checkRestore(o state.Orphan, found diskInventory, r api.RestoreOrphanRequest) error {
-	if listErr := found.sharedListErr; listErr != nil {
+func (s *Service) checkRestore(o state.Orphan, inventory diskInventory, r api.RestoreOrphanRequest) error {
+	if listErr := inventory.sharedListErr; listErr != nil {
 		return model.Errorf(model.ErrUnavailable, "cannot restore guest %s on %s: %v; repair the storage and retry, "+
 			"or if it is lost for good, run `sauh storage set %s --disable` first", o.ID, s.Node, listErr,
 			listErr.storage)
 	}
 	var problems []string
-	if losses := found.losses(); len(losses) > 0 && !r.AcceptLoss {
+	if losses := inventory.losses(); len(losses) > 0 && !r.AcceptLoss {
 		remedy := "choose a node that has the disks, or use --accept-loss to continue without that data"
-		if found.localListFailed {
+		if inventory.localListFailed {
 			remedy = "mount or repair the storage and retry, " + remedy
 		}
 		problems = append(problems, strings.Join(losses, "; ")+"; "+remedy)
 	}
-	unsafeToRunTwice := o.Err != nil || !o.Config.Template() && (found.writesShared || found.replicas != nil)
+	unsafeToRunTwice := o.Err != nil || !o.Config.Template() && (inventory.writesShared || inventory.replicas != nil)
 	if unsafeToRunTwice && !o.Record.Stopped && !r.NodeIsOff {
 		problems = append(problems,
 			fmt.Sprintf("it may still be running on the removed node %s, and two instances would corrupt its data; "+
@@ -175,38 +175,38 @@ func (f diskInventory) losses() (out []string) {
 	return out
 }
 
-func (s *Service) inspectDisks(ctx context.Context, o state.Orphan, set storages.Set) (found diskInventory) {
+func (s *Service) inspectDisks(ctx context.Context, o state.Orphan, set storages.Set) (inventory diskInventory) {
 	all := dataDisks(o.Config)
 	if memory, ok := o.Config.Get("vmstate"); ok {
 		all = append(all, pveconf.Disk{Key: "vmstate", Volume: memory})
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(all)+1)*s.Storages.Timeout())
 	defer cancel()
-	found.replicas = s.localReplicas(ctx, o, set)
+	inventory.replicas = s.localReplicas(ctx, o, set)
 	volumes := volumeFinder{set: set, listed: map[string][]storage.Volume{}}
 	for _, d := range all {
-		if found.replicas != nil && slices.Contains(found.replicas.Failover.Volumes, d.Volume) {
+		if inventory.replicas != nil && slices.Contains(inventory.replicas.Failover.Volumes, d.Volume) {
 			continue
 		}
 		err := volumes.find(ctx, d.Volume)
 		listErr, listFailed := errors.AsType[*listError](err)
 		if listFailed && isShared(d, set.All) {
-			found.sharedListErr = listErr
-			return found
+			inventory.sharedListErr = listErr
+			return inventory
 		} else if err != nil {
-			found.missing = append(found.missing, missingDisk{d, err.Error()})
-			found.localListFailed = found.localListFailed || listFailed
+			inventory.missing = append(inventory.missing, missingDisk{d, err.Error()})
+			inventory.localListFailed = inventory.localListFailed || listFailed
 		} else if isShared(d, set.All) && !d.ReadOnly {
-			found.writesShared = true
+			inventory.writesShared = true
 		}
 	}
 	for _, d := range o.Config.Drives() {
 		if d.CDROM && !d.CloudInit() && d.Volume != "none" && d.Volume != "cdrom" &&
 			volumes.find(ctx, d.Volume) != nil {
-			found.ejected = append(found.ejected, d)
+			inventory.ejected = append(inventory.ejected, d)
 		}
 	}
-	return found
+	return inventory
 }
 
 // localReplicas returns this node's replicas of the guest's local disks, or nil if it has no usable ones.
@@ -269,9 +269,9 @@ func (f volumeFinder) find(ctx context.Context, volume string) error {
 // longer apply. It returns the resulting file.
 func (f diskInventory) adaptConfig(conf *pveconf.Guest) ([]byte, error) {
 	lock := conf.Lock()
-	stale := f.replicas != nil // saved memory is valid only with the disk contents that it was saved with
+	disksChanged := f.replicas != nil // saved memory is valid only with the disk contents that it was saved with
 	for _, d := range f.missing {
-		stale = stale || !strings.HasPrefix(d.Key, "unused")
+		disksChanged = disksChanged || !strings.HasPrefix(d.Key, "unused")
 		conf.Delete(d.Key)
 		pending.RemoveFromBootOrder(conf, d.Key)
 	}
@@ -280,10 +280,10 @@ func (f diskInventory) adaptConfig(conf *pveconf.Guest) ([]byte, error) {
 			return nil, err
 		}
 	}
-	if stale && lock == disks.LockSuspended {
+	if disksChanged && lock == disks.LockSuspended {
 		disks.DropMemory(conf)
 	}
-	if stale && (lock == disks.LockSuspended || lock == disks.LockRollback) || ha.IsStaleLock(lock) {
+	if disksChanged && (lock == disks.LockSuspended || lock == disks.LockRollback) || ha.IsStaleLock(lock) {
 		conf.Delete("lock")
 	}
 	return conf.Bytes(), nil

@@ -73,11 +73,11 @@ func (s *Service) ChooseTarget(ctx context.Context, n Needs) (string, error) {
 		return "", state.InFile(state.ReplicationCfgKey, err)
 	}
 	cluster := s.Assessment().Cluster()
-	unfit, full := s.checkStorages(ctx, cluster.Nodes, n.Local)
-	unfit[s.Node] = "it is the guest's node"
+	unsuitable, lackingSpace := s.checkStorages(ctx, cluster.Nodes, n.Local)
+	unsuitable[s.Node] = "it is the guest's node"
 	for _, job := range jobs {
 		if job.Guest == n.VMID {
-			unfit[job.Target] = "it is the target of job " + job.ID
+			unsuitable[job.Target] = "it is the target of job " + job.ID
 		}
 		i := slices.IndexFunc(cluster.Guests, func(g place.Guest) bool {
 			return g.VMID == job.Guest && g.Node == s.Node
@@ -91,13 +91,13 @@ func (s *Service) ChooseTarget(ctx context.Context, n Needs) (string, error) {
 	}
 	r := place.Request{
 		VMID: n.VMID, SID: n.Kind.SID(n.VMID), MemoryMiB: n.MemoryMiB, CPUs: 1, Storages: slices.Clone(n.Shared),
-		Networks: n.Networks, Exclude: full,
+		Networks: n.Networks, Exclude: lackingSpace,
 	}
-	maps.Copy(r.Exclude, unfit)
+	maps.Copy(r.Exclude, unsuitable)
 	node, verdicts := place.NewPlanner(cluster).Choose(r)
 	// retry without the space and memory checks: disks may be thin, and other guests may be stopped at a failover
 	if node == "" {
-		r.Exclude, r.MemoryMiB = unfit, 0
+		r.Exclude, r.MemoryMiB = unsuitable, 0
 		node, verdicts = place.NewPlanner(cluster).Choose(r)
 	}
 	if node == "" {
@@ -111,8 +111,8 @@ func (s *Service) ChooseTarget(ctx context.Context, n Needs) (string, error) {
 // the space.
 func (s *Service) checkStorages(
 	ctx context.Context, nodes []place.Node, sizes map[string]int64,
-) (unfit, full map[string]string) {
-	unfit, full = map[string]string{}, map[string]string{}
+) (unsuitable, lackingSpace map[string]string) {
+	unsuitable, lackingSpace = map[string]string{}, map[string]string{}
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	for _, node := range nodes {
@@ -125,15 +125,15 @@ func (s *Service) checkStorages(
 				mu.Lock()
 				defer mu.Unlock()
 				if err != nil {
-					unfit[node.Name] = err.Error()
+					unsuitable[node.Name] = err.Error()
 				} else if free < size {
-					full[node.Name] = "storage " + name + " lacks the space"
+					lackingSpace[node.Name] = "storage " + name + " lacks the space"
 				}
 			})
 		}
 	}
 	wg.Wait()
-	return unfit, full
+	return unsuitable, lackingSpace
 }
 
 func (s *Service) queryFreeSpace(ctx context.Context, node, name string) (int64, error) {

@@ -120,13 +120,13 @@ func (n *Node) cephObstacle(ctx context.Context) string {
 	if err == nil && !local.Initialized {
 		return ""
 	}
-	var answer []byte
+	var output []byte
 	if err == nil {
-		answer, err = n.d.Ceph.QueryCeph(ctx, "status")
+		output, err = n.d.Ceph.QueryCeph(ctx, "status")
 	}
 	var st ceph.Status
 	if err == nil {
-		st, err = ceph.ParseStatus(answer)
+		st, err = ceph.ParseStatus(output)
 	}
 	switch {
 	// a node without Ceph, such as one that only votes; the other nodes check Ceph in their turn
@@ -164,11 +164,11 @@ func (n *Node) NeedsNoout(ctx context.Context) (bool, error) {
 	if err != nil || !slices.ContainsFunc(local.Daemons, func(d api.CephDaemon) bool { return d.Kind == "osd" }) {
 		return false, err
 	}
-	answer, err := n.d.Ceph.QueryCeph(ctx, "osd", "dump")
+	output, err := n.d.Ceph.QueryCeph(ctx, "osd", "dump")
 	if err != nil {
 		return false, err
 	}
-	flags, err := ceph.ParseFlags(answer)
+	flags, err := ceph.ParseFlags(output)
 	return !slices.ContainsFunc(flags, func(f ceph.Flag) bool { return f.Name == "noout" && f.Set }), err
 }
 
@@ -180,7 +180,7 @@ func (n *Node) SetNoout(ctx context.Context, set bool) error {
 // retryInterval is how often a failed replication job is started while the update waits for it.
 const retryInterval = 20 * time.Second
 
-func (n *Node) replicaObstacle(ctx context.Context, repair bool) (why string) {
+func (n *Node) replicaObstacle(ctx context.Context, retryFailed bool) (why string) {
 	jobs, _, err := n.d.Replications.Replications(ctx)
 	if err != nil {
 		return "the replicas' state is unknown: " + err.Error()
@@ -193,7 +193,7 @@ func (n *Node) replicaObstacle(ctx context.Context, repair bool) (why string) {
 		if current || j.IdleReason != "" {
 			continue
 		}
-		request, idle := replicaRequest{j.ID, repair}, false
+		request, idle := replicaRequest{j.ID, retryFailed}, false
 		if j.Source == n.d.Node {
 			idle, err = n.checkReplica(ctx, n.d.Node, request)
 		} else {

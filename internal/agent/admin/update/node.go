@@ -37,11 +37,12 @@ type NodeDeps struct {
 	Peers  *peer.Client
 	Online func(node string) bool
 	// QEMU returns hostinfo.ErrUndecided until the node knows whether it has KVM.
-	QEMU         func(context.Context) error
-	Processes    *guest.Table
-	System       *nodesystem.System
-	Drain        *maintenance.Drain
-	Nodes        api.HANodes
+	QEMU      func(context.Context) error
+	Processes *guest.Table
+	System    *nodesystem.System
+	Drain     *maintenance.Drain
+	Nodes     api.HANodes
+	// Assessment returns the HA manager's view of the cluster. Managed returns a test for HA-managed guests.
 	Assessment   func() ha.Assessment
 	Managed      func() (func(model.VMID) bool, error)
 	Checks       api.MigrationChecks
@@ -71,7 +72,7 @@ func NewNode(d NodeDeps) *Node {
 	d.Peers.Handle("peer/"+inspectPath, func(ctx context.Context, _ string, packages bool) (rollout.NodePlan, error) {
 		return n.Inspect(ctx, d.Node, packages)
 	})
-	d.Peers.Handle("peer/"+migratePath, n.sendBack)
+	d.Peers.Handle("peer/"+migratePath, n.migrateToCaller)
 	d.Peers.Handle("peer/"+taskPath, func(ctx context.Context, _, upid string) (model.Task, error) {
 		return d.Tasks.Task(ctx, upid)
 	})
@@ -131,9 +132,10 @@ func (n *Node) planGuest(ctx context.Context, id model.VMID) rollout.GuestPlan {
 	if err != nil {
 		reasons = []string{err.Error()}
 	}
-	switch why, noLive := cmp.Or(strings.Join(reasons, "; "), n.d.Drain.StayReason(id)), n.d.Assessment().NoLive(id); {
-	case noLive != "":
-		p.Action, p.Reason = rollout.Stays, "HA restarts it on another node: "+noLive
+	switch why, whyNoLiveMigration := cmp.Or(strings.Join(reasons, "; "), n.d.Drain.StayReason(id)),
+		n.d.Assessment().NoLive(id); {
+	case whyNoLiveMigration != "":
+		p.Action, p.Reason = rollout.Stays, "HA restarts it on another node: "+whyNoLiveMigration
 	case why != "":
 		p.Action, p.Reason = rollout.Stays, why
 	case g.Kind() == model.CT:
@@ -212,6 +214,7 @@ func (n *Node) Return(ctx context.Context, u rollout.NodeUpdate, logf Logf) erro
 	for errors.Is(n.d.QEMU(ctx), hostinfo.ErrUndecided) && ctx.Err() == nil { // until then, the node refuses guests
 		wait.Sleep(ctx, returnPoll)
 	}
+	// u.Maintenance means that the node was in maintenance mode before the update, and so stays in it.
 	if !u.Maintenance {
 		if err := n.d.Nodes.Maintenance(ctx, n.d.Node, false); err != nil {
 			return err
@@ -221,16 +224,17 @@ func (n *Node) Return(ctx context.Context, u rollout.NodeUpdate, logf Logf) erro
 	if err != nil {
 		return err
 	}
-	var byHA []model.VMID
+	var haManaged []model.VMID
 	for _, id := range u.Guests {
 		g, ownerErr := n.guests().Owner(id)
 		switch {
 		case ownerErr != nil:
+		// Staying lists the guests that could not migrate, so the reboot has shut them down.
 		case g.Node == n.d.Node && !managed(id) && u.Rebooted && slices.Contains(u.Staying, id):
 			err = n.start(ctx, id, logf)
 		case g.Node == n.d.Node || u.Maintenance:
 		case managed(id):
-			byHA = append(byHA, id)
+			haManaged = append(haManaged, id)
 		default:
 			err = n.migrateBack(ctx, id, logf)
 		}
@@ -238,7 +242,7 @@ func (n *Node) Return(ctx context.Context, u rollout.NodeUpdate, logf Logf) erro
 			return fmt.Errorf("guest %s: %w", id, err)
 		}
 	}
-	return n.awaitHA(ctx, byHA, logf)
+	return n.awaitFailback(ctx, haManaged, logf)
 }
 
 // retryWhileBusy repeats f while it fails with model.ErrBusy, for up to busyTimeout.
@@ -267,8 +271,8 @@ func (n *Node) start(ctx context.Context, id model.VMID, logf Logf) error {
 	})
 }
 
-// sendBack starts the migration of a guest to the requesting node.
-func (n *Node) sendBack(ctx context.Context, to string, id model.VMID) (upid string, err error) {
+// migrateToCaller starts the migration of a guest to the requesting node, which ran the guest before its update.
+func (n *Node) migrateToCaller(ctx context.Context, to string, id model.VMID) (upid string, err error) {
 	running, container := n.d.Processes.Get(id) != nil, n.guests().Kind(id) == model.CT
 	return n.d.Migrate(ctx, id, api.MigrateRequest{
 		Target: to, Online: running && !container, Restart: running && container,
@@ -294,8 +298,8 @@ func (n *Node) migrateBack(ctx context.Context, id model.VMID, logf Logf) error 
 	})
 }
 
-// awaitHA waits while HA migrates the given HA-managed guests back to this node.
-func (n *Node) awaitHA(ctx context.Context, ids []model.VMID, logf Logf) error {
+// awaitFailback waits while HA migrates the given HA-managed guests back to this node.
+func (n *Node) awaitFailback(ctx context.Context, ids []model.VMID, logf Logf) error {
 	for lastProgress := time.Now(); ctx.Err() == nil; wait.Sleep(ctx, returnPoll) {
 		assessment := n.d.Assessment()
 		ids = slices.DeleteFunc(ids, func(id model.VMID) bool {

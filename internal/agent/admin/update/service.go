@@ -207,12 +207,12 @@ func (s *Service) edit(ctx context.Context, f func(*rollout.Update) error) (u ro
 		return u, err
 	}
 	if before == rollout.Running && slices.Contains([]string{rollout.Failed, rollout.Done}, u.State) {
-		s.announce(ctx, u)
+		s.notifyResult(ctx, u)
 	}
 	return u, state.AwaitCached(ctx, s.d.Store, s.d.Cache, rollout.Key)
 }
 
-func (s *Service) announce(ctx context.Context, u rollout.Update) {
+func (s *Service) notifyResult(ctx context.Context, u rollout.Update) {
 	n := notify.Notification{
 		Severity: notify.Info, Title: "Cluster update finished",
 		Message: fmt.Sprintf("All %d nodes are done.", len(u.Nodes)),

@@ -15,8 +15,8 @@ import (
 )
 
 var (
-	// errOver means that the attempt has ended, or that it is no longer this node's turn.
-	errOver = errors.New("the update is no longer running on this node")
+	// errNotRunningHere means that the attempt has ended, or that it is no longer this node's turn.
+	errNotRunningHere = errors.New("the update is no longer running on this node")
 	// errRebooting ends the task, but not the step.
 	errRebooting = errors.New("rebooting")
 )
@@ -25,7 +25,7 @@ var (
 func (s *Service) Run(ctx context.Context) {
 	changed, stop := s.d.Cache.Subscribe(rollout.Key)
 	defer stop()
-	var absent struct {
+	var outage struct {
 		attempt, node string
 		since         time.Time
 	}
@@ -34,25 +34,26 @@ func (s *Service) Run(ctx context.Context) {
 		u := s.LastUpdate()
 		var err error
 		if n := u.Current(); u.State == rollout.Running {
-			away := !s.d.Online(n.Node)
+			unavailable := !s.d.Online(n.Node)
 			if n.Node == s.d.Node {
-				away = rebootingAttempt == u.Attempt
+				unavailable = rebootingAttempt == u.Attempt
 			}
-			if !away || absent.attempt != u.Attempt || absent.node != n.Node || !s.d.Online(s.d.Node) {
-				absent.attempt, absent.node, absent.since = u.Attempt, n.Node, time.Now()
+			if !unavailable || outage.attempt != u.Attempt || outage.node != n.Node || !s.d.Online(s.d.Node) {
+				outage.attempt, outage.node, outage.since = u.Attempt, n.Node, time.Now()
 			}
 			switch limit := s.d.Timing.OfflineTimeout(n.Step); {
 			// cancel the reboot, which could otherwise happen at any later time
-			case time.Since(absent.since) > limit && n.Node == s.d.Node:
+			case time.Since(outage.since) > limit && n.Node == s.d.Node:
 				if err = s.d.Machine.CancelReboot(ctx); err == nil {
-					err = s.giveUp(ctx, u,
+					err = s.failIfUnchanged(ctx, u,
 						fmt.Sprintf("the node has not shut down within %v; see its task nodereboot", limit))
 				}
-			case time.Since(absent.since) > limit:
-				err = s.giveUp(ctx, u, fmt.Sprintf("the node has not come back within %v; check its console", limit))
-			case n.Node == s.d.Node && !away && s.d.Online(s.d.Node):
+			case time.Since(outage.since) > limit:
+				err = s.failIfUnchanged(ctx, u,
+					fmt.Sprintf("the node has not come back within %v; check its console", limit))
+			case n.Node == s.d.Node && !unavailable && s.d.Online(s.d.Node):
 				if err = s.work(ctx, u); errors.Is(err, errRebooting) {
-					rebootingAttempt, absent.since, err = u.Attempt, time.Now(), nil
+					rebootingAttempt, outage.since, err = u.Attempt, time.Now(), nil
 				}
 			}
 		} else if u.Noout {
@@ -73,12 +74,12 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-// giveUp marks the update as failed, unless it has advanced since the state seen.
-func (s *Service) giveUp(ctx context.Context, seen rollout.Update, why string) error {
+// failIfUnchanged marks the update as failed, unless it has advanced since the caller read it as seen.
+func (s *Service) failIfUnchanged(ctx context.Context, seen rollout.Update, why string) error {
 	_, err := s.edit(ctx, func(u *rollout.Update) error {
 		if u.State != rollout.Running || u.Attempt != seen.Attempt || u.Current().Node != seen.Current().Node ||
 			u.Current().Step != seen.Current().Step {
-			return errOver
+			return errNotRunningHere
 		}
 		u.Fail(why)
 		return nil
@@ -119,7 +120,7 @@ func (s *Service) work(ctx context.Context, u rollout.Update) (result error) {
 		defer context.AfterFunc(ctx, cancel)()
 		w := &worker{Service: s, attempt: u.Attempt, logf: t.Logf}
 		switch result = w.run(taskCtx, t.UPID()); {
-		case result == nil, errors.Is(result, errOver), errors.Is(result, errRebooting):
+		case result == nil, errors.Is(result, errNotRunningHere), errors.Is(result, errRebooting):
 			return nil
 		case ctx.Err() != nil || t.Stopping().Err() != nil:
 			t.Logf("the agent is stopping; the update continues in a new task when it has started")
@@ -138,23 +139,24 @@ func (s *Service) work(ctx context.Context, u rollout.Update) (result error) {
 	return err
 }
 
-// record changes this node's progress, waiting for quorum if necessary. It returns errOver or the error of ctx.
+// record changes this node's progress, waiting for quorum if necessary. It returns errNotRunningHere or the error of
+// ctx.
 func (w *worker) record(ctx context.Context, f func(*rollout.Update, *rollout.NodeUpdate)) error {
 	for ; ctx.Err() == nil; wait.Sleep(ctx, w.d.Timing.Poll) {
 		var node *rollout.NodeUpdate
 		u, err := w.edit(ctx, func(u *rollout.Update) error {
 			if node = u.Current(); u.State != rollout.Running || u.Attempt != w.attempt || node.Node != w.d.Node {
-				return errOver
+				return errNotRunningHere
 			}
 			f(u, node)
 			return nil
 		})
 		if err == nil {
 			if w.update, w.node = u, *node; u.State != rollout.Running {
-				return errOver
+				return errNotRunningHere
 			}
 		}
-		if err == nil || errors.Is(err, errOver) {
+		if err == nil || errors.Is(err, errNotRunningHere) {
 			return err
 		}
 	}
@@ -173,7 +175,7 @@ func (w *worker) run(ctx context.Context, upid string) error {
 		}
 		n.BootID = w.d.BootID
 	})
-	if errors.Is(err, errOver) && w.update.State == rollout.Failed {
+	if errors.Is(err, errNotRunningHere) && w.update.State == rollout.Failed {
 		return errors.New(w.update.Error)
 	}
 	steps := map[string]func(context.Context) (next string, err error){
@@ -227,7 +229,7 @@ func (w *worker) drain(ctx context.Context) (string, error) {
 // vacate drains this node. It returns when the cluster is healthy without the node, and the only guests left are those
 // that may be shut down.
 func (w *worker) vacate(ctx context.Context) error {
-	unexpected := func() bool {
+	hasUnapprovedGuests := func() bool {
 		guests, _ := w.d.Machine.Running()
 		return slices.ContainsFunc(guests, func(id model.VMID) bool { return !slices.Contains(w.node.Staying, id) })
 	}
@@ -236,7 +238,7 @@ func (w *worker) vacate(ctx context.Context) error {
 			return err
 		}
 		guests, maintenance := w.d.Machine.Running()
-		if w.node.Drained && maintenance && !unexpected() {
+		if w.node.Drained && maintenance && !hasUnapprovedGuests() {
 			return nil
 		}
 		for _, id := range w.d.Machine.Relocated() {
@@ -259,9 +261,10 @@ func (w *worker) vacate(ctx context.Context) error {
 		}
 		w.logf("draining the node, which runs %d guests", len(guests))
 		err = w.d.Machine.Drain(ctx)
-		// That guests remain is the only error that is expected, and only if all of them may stay.
+		// The only expected error is that guests remain, and only if the user has allowed all of them to be shut down
+		// (Staying).
 		if _, maintenance = w.d.Machine.Running(); err != nil &&
-			(!errors.Is(err, errGuestsRemain) || !maintenance || unexpected()) {
+			(!errors.Is(err, errGuestsRemain) || !maintenance || hasUnapprovedGuests()) {
 			return err
 		}
 	}

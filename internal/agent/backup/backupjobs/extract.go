@@ -11,11 +11,11 @@ import (
 
 // ExtractClusterBackup implements api.BackupJobs.
 func (s *Service) ExtractClusterBackup(ctx context.Context, volume string) (api.ConfigBackup, error) {
-	at, name, err := s.Resolve(ctx, volume)
+	location, name, err := s.Resolve(ctx, volume)
 	if err != nil {
 		return api.ConfigBackup{}, err
 	}
-	m, err := s.Engine.Manifest(ctx, at, name)
+	m, err := s.Engine.Manifest(ctx, location, name)
 	if err != nil {
 		return api.ConfigBackup{}, err
 	}

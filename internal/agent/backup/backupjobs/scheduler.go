@@ -30,10 +30,10 @@ const (
 // scheduler is the state of [Service.Run]. Only its goroutine uses the fields.
 type scheduler struct {
 	*Service
-	// local holds, by job, the progress of this node's parts (its share of a job's run) that this agent has started or
-	// found unfinished. An entry is removed when its result is in the store.
-	local  map[string]*vzdump.Progress
-	outbox []notify.Notification
+	// localProgress holds, by job, the progress of this node's parts (its share of a job's run) that this agent has
+	// started or found unfinished. An entry is removed when its result is in the store.
+	localProgress map[string]*vzdump.Progress
+	outbox        []notify.Notification
 	// offlineSince is the time at which each offline node was first seen offline.
 	offlineSince map[string]time.Time
 	// caughtUp is set once the store cache (the local copy of etcd's keys) has caught up after the agent's start or
@@ -42,7 +42,7 @@ type scheduler struct {
 }
 
 func newScheduler(s *Service) *scheduler {
-	return &scheduler{Service: s, local: map[string]*vzdump.Progress{}, offlineSince: map[string]time.Time{}}
+	return &scheduler{Service: s, localProgress: map[string]*vzdump.Progress{}, offlineSince: map[string]time.Time{}}
 }
 
 // Run plans jobs, starts this node's part of each run, and sends the results as notifications, until ctx is done.
@@ -57,7 +57,7 @@ func (s *Service) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-s.woken:
+		case <-s.reportArrived:
 		case <-tick.C:
 		}
 		if err := l.step(ctx, time.Now()); err != nil {
@@ -73,9 +73,9 @@ func (l *scheduler) step(ctx context.Context, now time.Time) error {
 		return nil
 	}
 	if !l.caughtUp {
-		bounded, cancel := context.WithTimeout(ctx, storeTimeout)
+		timeoutCtx, cancel := context.WithTimeout(ctx, storeTimeout)
 		defer cancel()
-		if err := state.AwaitCached(bounded, l.Store, l.Cache, JobsKey); err != nil {
+		if err := state.AwaitCached(timeoutCtx, l.Store, l.Cache, JobsKey); err != nil {
 			return err
 		}
 		l.caughtUp = true
@@ -86,7 +86,7 @@ func (l *scheduler) step(ctx context.Context, now time.Time) error {
 		for _, j := range f.Jobs() {
 			errs = append(errs, l.plan(ctx, j, now), l.startPart(ctx, j))
 		}
-		errs = append(errs, l.saveProgress(ctx), l.sweep(ctx, f))
+		errs = append(errs, l.saveProgress(ctx), l.deleteStaleRecords(ctx, f))
 	}
 	return errors.Join(append(errs, l.flushOutbox(ctx))...)
 }
@@ -112,8 +112,8 @@ func (l *scheduler) write(
 	return l.Cache.Await(ctx, revision)
 }
 
-// reachable is like [Service.online], but stays true until a node has been offline for vzdump.StartTimeout.
-func (l *scheduler) reachable(node string, now time.Time) bool {
+// recentlyOnline is like [Service.online], but stays true until a node has been offline for vzdump.StartTimeout.
+func (l *scheduler) recentlyOnline(node string, now time.Time) bool {
 	if l.online(node) {
 		delete(l.offlineSince, node)
 		return true
@@ -137,17 +137,21 @@ func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error
 		return nil
 	}
 	p.Planner = l.Node
-	v := l.view(snap, j.ID)
+	v := l.progressView(snap, j.ID)
 	if p.Status(v) == vzdump.StatusOK {
 		p.LastSuccess = p.Start
 	}
 	due, missed := p.Tick(j, now)
 	overdue := now.Sub(time.Unix(p.Start, 0)).Abs() >= vzdump.StartTimeout
-	tolerant := vzdump.View{Progress: v.Progress, Online: func(node string) bool { return l.reachable(node, now) }}
+	// Abandon the parts of nodes that are offline or have not started in time. An offline node gets a grace period,
+	// unless the next run is due.
+	viewWithGrace := vzdump.View{Progress: v.Progress, Online: func(node string) bool {
+		return l.recentlyOnline(node, now)
+	}}
 	if due || missed {
-		tolerant = v
+		viewWithGrace = v
 	}
-	lost := p.GiveUp(tolerant, overdue || due || missed)
+	abandonedNodes := p.GiveUp(viewWithGrace, overdue || due || missed)
 	previous := p.Clone()
 	switch {
 	case missed:
@@ -162,8 +166,8 @@ func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error
 	jobs, _ := snap.Get(JobsKey)
 	err := l.write(ctx, snap, planKey(j.ID), state.MustJSON(p), store.Cond{Key: JobsKey, Revision: jobs.ModRevision})
 	if err == nil {
-		l.announce(j.ID, previous, false, lost)
-		l.announce(j.ID, p, due || missed, nil)
+		l.reportPlanFailures(j.ID, previous, false, abandonedNodes)
+		l.reportPlanFailures(j.ID, p, due || missed, nil)
 	}
 	return err
 }
@@ -174,7 +178,7 @@ func (l *scheduler) startPart(ctx context.Context, j vzdump.Job) error {
 	plan, _ := storecache.Get[vzdump.Plan](snap, planKey(j.ID)) // a damaged record counts as none
 	stored, _ := storecache.Get[vzdump.Progress](snap, key)
 	part, pending := plan.Value.Pending(j, l.Node, stored.Value)
-	if !pending || l.local[j.ID] != nil {
+	if !pending || l.localProgress[j.ID] != nil {
 		return nil
 	}
 	progress := &vzdump.Progress{Part: part.ID}
@@ -182,7 +186,7 @@ func (l *scheduler) startPart(ctx context.Context, j vzdump.Job) error {
 	if err := l.write(ctx, snap, key, state.MustJSON(progress), current); err != nil {
 		return err
 	}
-	l.local[j.ID] = progress
+	l.localProgress[j.ID] = progress
 	var o vzdump.Options
 	inv, err := l.BackupInventory()
 	if err == nil {
@@ -203,7 +207,7 @@ func (l *scheduler) startPart(ctx context.Context, j vzdump.Job) error {
 
 // fail marks this node's part of a job as failed, when no task has reported a result for it.
 func (l *scheduler) fail(job, why string) {
-	progress := l.local[job]
+	progress := l.localProgress[job]
 	r := vzdump.Report{Node: l.Node, JobID: job, UPID: progress.UPID, Error: why}
 	progress.Done, progress.Error = true, r.Failure()
 	l.report(report{Report: r})
@@ -215,12 +219,12 @@ func (l *scheduler) collect(ctx context.Context, now time.Time) {
 	// a damaged record counts as none
 	records, _ := storecache.List[vzdump.Progress](l.Cache.Snapshot(), progressPrefix)
 	for key, r := range records {
-		if job, node := splitProgressKey(key); node == l.Node && !r.Value.Done && l.local[job] == nil {
-			l.local[job] = &r.Value
+		if job, node := splitProgressKey(key); node == l.Node && !r.Value.Done && l.localProgress[job] == nil {
+			l.localProgress[job] = &r.Value
 		}
 	}
 	ended := map[string]model.Task{} // collected before the reports, because a task sends its report before it ends
-	for job, progress := range l.local {
+	for job, progress := range l.localProgress {
 		if t, err := l.Task(ctx, progress.UPID); err != nil || t.End != 0 {
 			ended[job] = t
 		}
@@ -233,7 +237,7 @@ func (l *scheduler) collect(ctx context.Context, now time.Time) {
 		l.handleReport(r, now)
 	}
 	for job, t := range ended {
-		switch progress := l.local[job]; {
+		switch progress := l.localProgress[job]; {
 		case progress.Done:
 		case t.End == 0:
 			l.fail(job, "the backup was interrupted by a restart of the agent or a loss of quorum")
@@ -248,7 +252,8 @@ func (l *scheduler) collect(ctx context.Context, now time.Time) {
 
 // handleReport completes the local part that r belongs to, if there is one, and queues r's notification.
 func (l *scheduler) handleReport(r report, now time.Time) {
-	if progress := l.local[r.JobID]; progress != nil && !progress.Done && r.UPID != "" && progress.UPID == r.UPID {
+	if progress := l.localProgress[r.JobID]; progress != nil && !progress.Done && r.UPID != "" &&
+		progress.UPID == r.UPID {
 		progress.Done, progress.Error = true, r.Failure()
 	}
 	failure := r.Failure()
@@ -270,12 +275,12 @@ func splitProgressKey(rest string) (job, node string) {
 
 // saveProgress writes this node's progress to the store.
 func (l *scheduler) saveProgress(ctx context.Context) error {
-	for job, progress := range l.local {
+	for job, progress := range l.localProgress {
 		if err := l.write(ctx, l.Cache.Snapshot(), progressKey(job, l.Node), state.MustJSON(progress)); err != nil {
 			return err
 		}
 		if progress.Done {
-			delete(l.local, job)
+			delete(l.localProgress, job)
 		}
 	}
 	return nil
@@ -292,8 +297,8 @@ func (l *scheduler) flushOutbox(ctx context.Context) error {
 	return nil
 }
 
-// sweep deletes the records of jobs and nodes that no longer exist.
-func (l *scheduler) sweep(ctx context.Context, f vzdump.JobFile) error {
+// deleteStaleRecords deletes the records of jobs and nodes that no longer exist.
+func (l *scheduler) deleteStaleRecords(ctx context.Context, f vzdump.JobFile) error {
 	snap, plans := l.Cache.Snapshot(), map[string]bool{}
 	for _, j := range f.Jobs() {
 		plans[planKey(j.ID)] = true
@@ -307,7 +312,7 @@ func (l *scheduler) sweep(ctx context.Context, f vzdump.JobFile) error {
 			job, node := splitProgressKey(rest)
 			_, member := snap.Get(model.NodePrefix + node)
 			_, planned := snap.Get(planKey(job))
-			stale = !planned && (!member || node == l.Node && l.local[job] == nil)
+			stale = !planned && (!member || node == l.Node && l.localProgress[job] == nil)
 		}
 		if stale {
 			if err := l.write(ctx, snap, kv.Key, nil); err != nil {

@@ -59,7 +59,7 @@ type Deps struct {
 	// Start starts a task that backs up guests of this node, and that calls [Service.Notify] before it ends.
 	Start func(ctx context.Context, o vzdump.Options) (upid string, err error)
 	// Resolve finds the backup with a volume ID, and Engine reads it.
-	Resolve func(ctx context.Context, volume string) (at backup.Location, name string, err error)
+	Resolve func(ctx context.Context, volume string) (location backup.Location, name string, err error)
 	Engine  backup.Engine
 	// Post queues a notification.
 	Post func(ctx context.Context, n notify.Notification) error
@@ -68,8 +68,8 @@ type Deps struct {
 // Service implements api.BackupJobs.
 type Service struct {
 	Deps
-	// woken signals Run that a report has arrived.
-	woken chan struct{}
+	// reportArrived signals Run that reports has a new entry.
+	reportArrived chan struct{}
 
 	mu      sync.Mutex
 	reports []report // not yet processed by Run; guarded by mu
@@ -82,7 +82,7 @@ type report struct {
 }
 
 // New returns a new [Service]. It starts nothing.
-func New(d Deps) *Service { return &Service{Deps: d, woken: make(chan struct{}, 1)} }
+func New(d Deps) *Service { return &Service{Deps: d, reportArrived: make(chan struct{}, 1)} }
 
 // Notify receives the result of any backup run on this node. It does not block.
 func (s *Service) Notify(_ context.Context, o vzdump.Options, upid string, outcomes []vzdump.Outcome, runErr error) {
@@ -98,14 +98,15 @@ func (s *Service) report(r report) {
 	s.reports = append(s.reports, r)
 	s.mu.Unlock()
 	select {
-	case s.woken <- struct{}{}:
+	case s.reportArrived <- struct{}{}:
 	default:
 	}
 }
 
-// announce reports the failures that no backup task will report: the problems of a plan that has just begun, and the
-// parts of the nodes in lost, which the planner has given up on.
-func (s *Service) announce(job string, p vzdump.Plan, begun bool, lost []string) {
+// reportPlanFailures reports the failures that no backup task will report: the problems of a plan that has just begun,
+// and the parts of the nodes in lost. The planner (the node that watches the job's schedule) has abandoned those,
+// because the nodes are offline or did not start them.
+func (s *Service) reportPlanFailures(job string, p vzdump.Plan, begun bool, lost []string) {
 	if begun && len(p.Problems) > 0 {
 		s.report(report{Node: s.Node, JobID: job, Error: strings.Join(p.Problems, "; ")})
 	}
@@ -119,7 +120,7 @@ func jobsIn(snap storecache.Snapshot) (vzdump.JobFile, error) {
 	return f.Value, err
 }
 
-func (s *Service) view(snap storecache.Snapshot, job string) vzdump.View {
+func (s *Service) progressView(snap storecache.Snapshot, job string) vzdump.View {
 	records, _ := storecache.List[vzdump.Progress](snap, progressKey(job, "")) // a damaged record counts as none
 	v := vzdump.View{Progress: map[string]vzdump.Progress{}, Online: s.online}
 	for node, r := range records {
@@ -139,7 +140,7 @@ func (s *Service) BackupJobs() (jobs []api.BackupJob, err error) {
 		p := record.Value
 		row := api.BackupJob{
 			Job: j, LastRun: p.Start, LastSuccess: p.LastSuccess,
-			LastStatus: p.Status(s.view(snap, j.ID)),
+			LastStatus: p.Status(s.progressView(snap, j.ID)),
 		}
 		if row.LastStatus == vzdump.StatusOK {
 			row.LastSuccess = p.Start
@@ -244,7 +245,7 @@ func (s *Service) RunBackupJob(ctx context.Context, id string) ([]api.BackupJobT
 	ctx, cancel := context.WithTimeout(ctx, startWait)
 	defer cancel()
 	for {
-		tasks, complete := tasksOf(p, s.view(s.Cache.Snapshot(), id))
+		tasks, complete := tasksOf(p, s.progressView(s.Cache.Snapshot(), id))
 		if complete || ctx.Err() != nil {
 			return tasks, nil
 		}
@@ -271,12 +272,12 @@ func (s *Service) beginNow(ctx context.Context, id string) (p vzdump.Plan, err e
 	if err != nil {
 		return p, model.Errorf(model.ErrInvalid, "backup job '%s' cannot run: %v", id, err)
 	}
-	var lost []string
+	var abandonedNodes []string
 	err = state.EditRecord(ctx, s.Store, "start backup job "+id, planKey(id), func(old []byte) ([]byte, error) {
 		if p = (vzdump.Plan{}); json.Unmarshal(old, &p) != nil {
 			p = vzdump.Plan{}
 		}
-		v := s.view(s.Cache.Snapshot(), id)
+		v := s.progressView(s.Cache.Snapshot(), id)
 		switch p.Status(v) {
 		case vzdump.StatusRunning:
 			return nil, model.Errorf(model.ErrBusy, "backup job '%s' is still running; see 'sauh task list'", id)
@@ -284,13 +285,13 @@ func (s *Service) beginNow(ctx context.Context, id string) (p vzdump.Plan, err e
 			p.LastSuccess = p.Start
 		}
 		p.Begin(j, inv, v, s.Node, rand.Text(), time.Now())
-		p.User, lost = api.UserOf(ctx), p.GiveUp(v, false)
+		p.User, abandonedNodes = api.UserOf(ctx), p.GiveUp(v, false)
 		return state.MustJSON(p), nil
 	})
 	if err != nil {
 		return p, err
 	}
-	s.announce(id, p, true, lost)
+	s.reportPlanFailures(id, p, true, abandonedNodes)
 	return p, state.AwaitCached(ctx, s.Store, s.Cache, planKey(id))
 }
 

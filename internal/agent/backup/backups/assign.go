@@ -32,10 +32,10 @@ func (c *Catalog) Identify(ctx context.Context, id model.VMID) (string, error) {
 type idHolders struct {
 	// typ, identity and traits (the SMBIOS UUID, or else the MAC addresses) describe the current holder. typ is "" if
 	// there is none.
-	typ      backup.Type
-	identity model.Identity
-	traits   pveconf.Traits
-	formers  []state.Former
+	typ       backup.Type
+	identity  model.Identity
+	traits    pveconf.Traits
+	destroyed []state.Former
 }
 
 func idHoldersIn(snap storecache.Snapshot, id model.VMID) idHolders {
@@ -45,7 +45,7 @@ func idHoldersIn(snap storecache.Snapshot, id model.VMID) idHolders {
 			UID: cluster.Value.UUID, Since: max(cluster.Value.Created, 1), Assigned: time.Now().Unix(),
 		}}
 	}
-	h := idHolders{formers: state.FormersIn(snap, id)}
+	h := idHolders{destroyed: state.FormersIn(snap, id)}
 	if g, ok := state.OwnerIn(snap, id); ok {
 		h.typ, h.identity = backup.Type(g.Kind().Type()), state.IdentityOf(snap, id, g.Config)
 		h.traits = g.Config.Traits()
@@ -55,8 +55,8 @@ func idHoldersIn(snap storecache.Snapshot, id model.VMID) idHolders {
 	return h
 }
 
-// assign sets the guest that b belongs to. A backup without an identity stays unassigned until [Catalog.Adopt] gives it
-// one.
+// assign sets the guest that b belongs to: the current holder of its VMID (backup.Present) or a destroyed guest
+// (backup.Former). A backup without an identity stays unassigned until [Catalog.Adopt] gives it one.
 func (h idHolders) assign(b *backup.Info) {
 	switch {
 	case b.Identity == "":
@@ -64,7 +64,7 @@ func (h idHolders) assign(b *backup.Info) {
 		b.Relation = backup.Present
 	default:
 		b.Relation = backup.Former
-		for _, f := range h.formers {
+		for _, f := range h.destroyed {
 			if string(b.Type) == f.Kind.Type() && b.Identity == f.UID {
 				b.Owners = &f.Owners
 			}
@@ -72,7 +72,7 @@ func (h idHolders) assign(b *backup.Info) {
 	}
 }
 
-// backupKey identifies a backup in Catalog.unrecorded.
+// backupKey identifies a backup in Catalog.unsavedIdentities.
 type backupKey struct{ storage, name string }
 
 // comparison identifies, in Catalog.mismatched, a backup and the guest traits that it was compared with.
@@ -89,7 +89,7 @@ func (c *Catalog) withAssignments(storage string, listed []backup.Info) []backup
 		if _, known := byID[b.VMID]; !known {
 			byID[b.VMID] = idHoldersIn(snap, b.VMID)
 		}
-		if uid, ok := c.unrecorded.Load(backupKey{storage, b.Name}); ok && b.Identity == "" {
+		if uid, ok := c.unsavedIdentities.Load(backupKey{storage, b.Name}); ok && b.Identity == "" {
 			all[i].Identity = uid.(string)
 		}
 		byID[b.VMID].assign(&all[i])
@@ -105,37 +105,38 @@ func (c *Catalog) Adopt(ctx context.Context, storage string) error {
 	if err != nil {
 		return err
 	}
-	at, err := c.Locate(ctx, storage)
+	location, err := c.Locate(ctx, storage)
 	if err != nil {
 		return err
 	}
-	return c.adopt(ctx, at, all)
+	return c.adopt(ctx, location, all)
 }
 
 // adopt implements Adopt for the given backups, and updates them in place.
-func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.Info) (failed error) {
+func (c *Catalog) adopt(ctx context.Context, location backup.Location, all []backup.Info) (failed error) {
 	for i, b := range all {
 		if b.Identity != "" {
-			failed = errors.Join(failed, c.saveIdentity(ctx, at, b))
+			failed = errors.Join(failed, c.saveIdentity(ctx, location, b))
 			continue
 		}
 		snap := c.Cache.Snapshot()
 		h := idHoldersIn(snap, b.VMID)
 		// The creator of a guest chooses its configuration and could copy another guest's. So a match does not count
 		// for a backup that is older than the guest.
-		plausible := h.identity.Covers(b.Time) || b.Time.Unix() > h.identity.Assigned
-		_, differs := c.mismatched.Load(h.comparison(at.Storage, b))
-		if b.Type != h.typ || differs || !plausible && !h.identity.Older {
+		notOlderThanGuest := h.identity.Covers(b.Time) || b.Time.Unix() > h.identity.Assigned
+		_, knownMismatch := c.mismatched.Load(h.comparison(location.Storage, b))
+		// Older means that the guest predates its identity, so an even older backup may still be its own.
+		if b.Type != h.typ || knownMismatch || !notOlderThanGuest && !h.identity.Older {
 			continue
 		}
-		found, err := c.compare(ctx, at, b, h)
+		match, err := c.compare(ctx, location, b, h)
 		switch {
 		case err != nil:
 		// A MAC address is weaker evidence, because an earlier guest with this ID may have had the same one.
-		case found == sameUUID, found == sameMAC && plausible:
-			err = c.assignIdentity(ctx, at, &all[i], snap)
+		case match == sameUUID, match == sameMAC && notOlderThanGuest:
+			err = c.assignIdentity(ctx, location, &all[i], snap)
 		default:
-			c.mismatched.Store(h.comparison(at.Storage, b), true)
+			c.mismatched.Store(h.comparison(location.Storage, b), true)
 		}
 		if failed = errors.Join(failed, err); errors.Is(err, model.ErrUnavailable) || ctx.Err() != nil {
 			break
@@ -146,7 +147,7 @@ func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.In
 
 // assignIdentity gives a backup the identity of the guest that has its VMID in snap.
 func (c *Catalog) assignIdentity(
-	ctx context.Context, at backup.Location, b *backup.Info, snap storecache.Snapshot,
+	ctx context.Context, location backup.Location, b *backup.Info, snap storecache.Snapshot,
 ) error {
 	uid, err := c.Identify(ctx, b.VMID)
 	key := model.VMIDPrefix + b.VMID.String()
@@ -156,19 +157,19 @@ func (c *Catalog) assignIdentity(
 		return err // nil if another guest has taken the ID since snap
 	}
 	b.Identity, b.Relation = uid, backup.Present
-	c.unrecorded.Store(backupKey{at.Storage, b.Name}, uid)
-	return c.saveIdentity(ctx, at, *b)
+	c.unsavedIdentities.Store(backupKey{location.Storage, b.Name}, uid)
+	return c.saveIdentity(ctx, location, *b)
 }
 
 // saveIdentity writes the identity of a backup to its storage, unless it is there already.
-func (c *Catalog) saveIdentity(ctx context.Context, at backup.Location, b backup.Info) error {
-	key := backupKey{at.Storage, b.Name}
-	if _, pending := c.unrecorded.Load(key); !pending {
+func (c *Catalog) saveIdentity(ctx context.Context, location backup.Location, b backup.Info) error {
+	key := backupKey{location.Storage, b.Name}
+	if _, pending := c.unsavedIdentities.Load(key); !pending {
 		return nil
 	}
-	err := c.Engine().Annotate(ctx, at, b.Name, backup.Annotation{Identity: &b.Identity})
-	if c.Changed(at.Storage); err == nil {
-		c.unrecorded.Delete(key)
+	err := c.Engine().Annotate(ctx, location, b.Name, backup.Annotation{Identity: &b.Identity})
+	if c.Changed(location.Storage); err == nil {
+		c.unsavedIdentities.Delete(key)
 	}
 	return err
 }
@@ -183,8 +184,8 @@ const (
 )
 
 // compare reads the configuration in a backup, and compares it with the present guest or cluster.
-func (c *Catalog) compare(ctx context.Context, at backup.Location, b backup.Info, h idHolders) (evidence, error) {
-	m, err := c.Engine().Manifest(ctx, at, b.Name)
+func (c *Catalog) compare(ctx context.Context, location backup.Location, b backup.Info, h idHolders) (evidence, error) {
+	m, err := c.Engine().Manifest(ctx, location, b.Name)
 	switch {
 	case errors.Is(err, backup.ErrCorrupt), errors.Is(err, model.ErrInvalid), errors.Is(err, model.ErrNotFound):
 		return noMatch, nil

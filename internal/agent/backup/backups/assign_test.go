@@ -34,8 +34,8 @@ const (
 // contents is a backup engine that returns the text of an archive as its guest's configuration.
 type contents struct{ backup.Engine }
 
-func (contents) Manifest(_ context.Context, at backup.Location, name string) (backup.Manifest, error) {
-	text, err := os.ReadFile(filepath.Join(at.Dump, filepath.Base(name)))
+func (contents) Manifest(_ context.Context, location backup.Location, name string) (backup.Manifest, error) {
+	text, err := os.ReadFile(filepath.Join(location.Dump, filepath.Base(name)))
 	return backup.Manifest{Files: map[string][]byte{backup.VMConfig: text, backup.ClusterDump: text}}, err
 }
 

@@ -49,10 +49,10 @@ type Lease interface {
 type Catalog struct {
 	Deps
 
-	// mismatched is the set of backups that were compared with a guest and did not match. unrecorded has the guest's
-	// identity (a UID that is never reused) for backups that matched, until that UID has been written to their storage.
-	// lastAdopted has the time of the last Adopt, by storage.
-	mismatched, unrecorded, lastAdopted sync.Map
+	// mismatched is the set of backups that were compared with a guest and did not match. unsavedIdentities has the
+	// guest's identity (a UID that is never reused) for backups that matched, until that UID has been written to their
+	// storage. lastAdopted has the time of the last Adopt, by storage.
+	mismatched, unsavedIdentities, lastAdopted sync.Map
 
 	mu       sync.Mutex
 	listings map[string]*listing // by storage
@@ -79,17 +79,17 @@ func (c *Catalog) Locate(ctx context.Context, storage string) (backup.Location, 
 
 // Resolve returns the location and the name of a backup that is given by its volume ID or by the absolute path of an
 // archive. It checks neither that the backup exists nor permissions; only root may name a path.
-func (c *Catalog) Resolve(ctx context.Context, archive string) (at backup.Location, name string, err error) {
+func (c *Catalog) Resolve(ctx context.Context, archive string) (location backup.Location, name string, err error) {
 	if filepath.IsAbs(archive) {
 		dir := filepath.Dir(filepath.Clean(archive))
 		return backup.Location{Storage: dir, Dump: dir}, storage.Backup + "/" + filepath.Base(archive), nil
 	}
 	id, name, err := splitVolume(archive)
 	if err != nil {
-		return at, "", err
+		return location, "", err
 	}
-	at, err = c.Locate(ctx, id)
-	return at, name, err
+	location, err = c.Locate(ctx, id)
+	return location, name, err
 }
 
 func splitVolume(volid string) (id, name string, err error) {
@@ -119,19 +119,19 @@ func (c *Catalog) Find(ctx context.Context, volid string) (backup.Info, error) {
 
 // Path implements api.BackupCatalog.
 func (c *Catalog) Path(ctx context.Context, volid string) (string, error) {
-	at, name, err := c.Resolve(ctx, volid)
+	location, name, err := c.Resolve(ctx, volid)
 	switch {
 	case err != nil:
 		return "", err
-	case at.Repository != nil:
-		return "kopia://" + at.Storage + "/" + name, nil
+	case location.Repository != nil:
+		return "kopia://" + location.Storage + "/" + name, nil
 	}
-	return filepath.Join(at.Dump, filepath.Base(name)), nil
+	return filepath.Join(location.Dump, filepath.Base(name)), nil
 }
 
 // Annotate implements api.BackupCatalog. volid may be anything that Resolve accepts.
 func (c *Catalog) Annotate(ctx context.Context, volid string, a backup.Annotation) error {
-	at, name, err := c.Resolve(ctx, volid)
+	location, name, err := c.Resolve(ctx, volid)
 	if err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (c *Catalog) Annotate(ctx context.Context, volid string, a backup.Annotatio
 		}
 		defer c.Changed(id)
 	}
-	return explainTimeout(ctx, at.Storage, c.Engine().Annotate(ctx, at, name, a))
+	return explainTimeout(ctx, location.Storage, c.Engine().Annotate(ctx, location, name, a))
 }
 
 func (c *Catalog) mayProtect(ctx context.Context, id, volid string) error {
@@ -211,11 +211,11 @@ func (c *Catalog) StartDelete(ctx context.Context, volid string) (string, error)
 	}
 	id, _ := state.VolumeStorage(volid)
 	return c.Tasks.Start(ctx, "imgdel", taskID(id, b.VMID), func(ctx context.Context, t *task.Task) error {
-		at, err := c.Locate(ctx, id)
+		location, err := c.Locate(ctx, id)
 		if err != nil {
 			return err
 		}
-		return c.delete(ctx, at, []string{b.Name}, t.Logf)
+		return c.delete(ctx, location, []string{b.Name}, t.Logf)
 	})
 }
 

@@ -98,9 +98,9 @@ func TestResolveStaysInsideTheStorage(t *testing.T) {
 	n, dump := withArchives(t, "\tcontent-dirs backup=a/b\n")
 	file := archiveName(100, 1)
 	for _, archive := range []string{"nas:backup/" + file, filepath.Join(dump, file)} {
-		at, name, err := n.Member.Backups.Resolve(t.Context(), archive)
-		if err != nil || at.Dump != dump || filepath.Base(dump) != "b" || name != "backup/"+file {
-			t.Errorf("%s: got %+v, %s, %v", archive, at, name, err)
+		location, name, err := n.Member.Backups.Resolve(t.Context(), archive)
+		if err != nil || location.Dump != dump || filepath.Base(dump) != "b" || name != "backup/"+file {
+			t.Errorf("%s: got %+v, %s, %v", archive, location, name, err)
 		}
 	}
 	for _, archive := range []string{"nas:backup/../" + file, "nas:iso/a.iso", file, "nas:backup/"} {
@@ -132,8 +132,8 @@ func TestPruneAfterBackupKeepsNewAndFutureDatedBackups(t *testing.T) {
 	identify(t, n)
 	created, log := testutil.Value(n.Member.Backups.Find(t.Context(), "nas:backup/"+a(100, 2)))(t), ""
 	logf := func(format string, args ...any) { log += fmt.Sprintf(format, args...) }
-	at := backup.Location{Storage: dump, Dump: dump}
-	testutil.Must(t, n.Member.Backups.PruneAfter(t.Context(), at, vzdump.Retention{Last: 1}, created, logf))
+	location := backup.Location{Storage: dump, Dump: dump}
+	testutil.Must(t, n.Member.Backups.PruneAfter(t.Context(), location, vzdump.Retention{Last: 1}, created, logf))
 	wantArchives(t, n, a(100, 2), a(100, 3), a(100, 4), a(101, 1))
 	if !strings.Contains(log, "WARN: 2 backup(s) are dated after") {
 		t.Errorf("no warning in %q", log)

@@ -93,13 +93,13 @@ func (c *Catalog) listingOf(ctx context.Context, st pveconf.Storage) *listing {
 			l.loaded.Store(done)
 			storage.Progress(parentCtx, done, total)
 		})
-		at, err := c.Storages.BackupLocation(ctx, st)
-		if at.Repository != nil {
+		location, err := c.Storages.BackupLocation(ctx, st)
+		if location.Repository != nil {
 			// the result becomes the storage's status, so report errors without long retries
-			at.Repository.FailFast = true
+			location.Repository.FailFast = true
 		}
 		if l.err = err; err == nil {
-			l.backups, l.err = c.listAt(ctx, at)
+			l.backups, l.err = c.listAt(ctx, location)
 		}
 		if l.ended = time.Now(); isRepository {
 			c.Storages.ReportRepository(settings, l.err)
@@ -110,13 +110,13 @@ func (c *Catalog) listingOf(ctx context.Context, st pveconf.Storage) *listing {
 
 // listAt lists a target without using the cache, and does not assign the backups to guests. It needs no timeout,
 // because the engine aborts a listing that makes no progress.
-func (c *Catalog) listAt(ctx context.Context, at backup.Location) ([]backup.Info, error) {
-	all, err := c.Engine().List(ctx, at)
+func (c *Catalog) listAt(ctx context.Context, location backup.Location) ([]backup.Info, error) {
+	all, err := c.Engine().List(ctx, location)
 	slices.SortFunc(all, func(a, b backup.Info) int {
 		return cmp.Or(cmp.Compare(a.VMID, b.VMID), cmp.Compare(a.Type, b.Type), a.Time.Compare(b.Time),
 			cmp.Compare(a.Name, b.Name))
 	})
-	return all, explainTimeout(ctx, at.Storage, err)
+	return all, explainTimeout(ctx, location.Storage, err)
 }
 
 // explainTimeout replaces err with "not responding" if the deadline of ctx has passed.

@@ -26,13 +26,14 @@ type engine struct {
 	changing func() (changes bool, err error)
 }
 
-func (e *engine) open(ctx context.Context, call string, at backup.Location) error {
+func (e *engine) open(ctx context.Context, call string, location backup.Location) error {
 	e.mu.Lock()
 	e.calls = append(e.calls, call)
 	if e.password == "" && call == "Init" {
-		e.password = at.Repository.Password
+		e.password = location.Repository.Password
 	}
-	wrong, during := e.password != at.Repository.Password && e.password != at.Repository.PendingPassword, e.during
+	wrong, during := e.password != location.Repository.Password && e.password != location.Repository.PendingPassword,
+		e.during
 	e.mu.Unlock()
 	switch {
 	case wrong:
@@ -43,14 +44,16 @@ func (e *engine) open(ctx context.Context, call string, at backup.Location) erro
 	return nil
 }
 
-func (e *engine) Init(ctx context.Context, at backup.Location) error { return e.open(ctx, "Init", at) }
-
-func (e *engine) CheckPassword(ctx context.Context, at backup.Location) error {
-	return e.open(ctx, "CheckPassword", at)
+func (e *engine) Init(ctx context.Context, location backup.Location) error {
+	return e.open(ctx, "Init", location)
 }
 
-func (e *engine) ChangePassword(ctx context.Context, at backup.Location, password string) error {
-	err := e.open(ctx, "ChangePassword", at)
+func (e *engine) CheckPassword(ctx context.Context, location backup.Location) error {
+	return e.open(ctx, "CheckPassword", location)
+}
+
+func (e *engine) ChangePassword(ctx context.Context, location backup.Location, password string) error {
+	err := e.open(ctx, "ChangePassword", location)
 	changes := err == nil
 	if changes && e.changing != nil {
 		changes, err = e.changing()
@@ -63,16 +66,16 @@ func (e *engine) ChangePassword(ctx context.Context, at backup.Location, passwor
 	return err
 }
 
-func (e *engine) Maintain(ctx context.Context, at backup.Location) error {
-	return e.open(ctx, "Maintain", at)
+func (e *engine) Maintain(ctx context.Context, location backup.Location) error {
+	return e.open(ctx, "Maintain", location)
 }
 
-func (e *engine) List(ctx context.Context, at backup.Location) ([]backup.Info, error) {
-	return []backup.Info{{Name: "backup/vm/100/a", Type: backup.VM, VMID: 100}}, e.open(ctx, "List", at)
+func (e *engine) List(ctx context.Context, location backup.Location) ([]backup.Info, error) {
+	return []backup.Info{{Name: "backup/vm/100/a", Type: backup.VM, VMID: 100}}, e.open(ctx, "List", location)
 }
 
-func (e *engine) Delete(ctx context.Context, at backup.Location, _ ...string) error {
-	return e.open(ctx, "Delete", at)
+func (e *engine) Delete(ctx context.Context, location backup.Location, _ ...string) error {
+	return e.open(ctx, "Delete", location)
 }
 
 func (e *engine) set(during func(context.Context) error) {

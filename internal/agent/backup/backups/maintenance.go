@@ -147,7 +147,7 @@ func (c *Catalog) Maintain(ctx context.Context, id string, now time.Time) error 
 	if _, leased := c.Lease.Valid(); err != nil || !leased || !cached.Value.due(now, c.Node, c.leaseExpired) {
 		return nil //nolint:nilerr // see above
 	}
-	at, err := c.Storages.BackupLocation(ctx, st)
+	location, err := c.Storages.BackupLocation(ctx, st)
 	if err != nil {
 		return nil //nolint:nilerr // the storage's status reports it, and another node may reach it
 	}
@@ -163,12 +163,12 @@ func (c *Catalog) Maintain(ctx context.Context, id string, now time.Time) error 
 	} else if err != nil {
 		return err
 	}
-	failure := c.maintainLocked(ctx, st, at)
+	failure := c.maintainLocked(ctx, st, location)
 	if ctx.Err() != nil {
 		return failure // the record still names this node, so the run is repeated
 	}
 	// Cancellation by a user or by an expired lease is not a failure of the repository.
-	failed := failure != nil && at.Repository != nil && !errors.Is(failure, errCancelled)
+	failed := failure != nil && location.Repository != nil && !errors.Is(failure, errCancelled)
 	notified := cached.Value.Notified
 	if failed && now.Sub(time.Unix(notified, 0)).Abs() >= maintenanceInterval {
 		if err = c.notifyFailure(ctx, id, failure); err == nil { // otherwise the next run sends it
@@ -221,7 +221,7 @@ func (c *Catalog) holdLock(ctx context.Context, st pveconf.Storage) {
 }
 
 // maintainLocked runs for as long as the engine makes progress and this node has the lock.
-func (c *Catalog) maintainLocked(ctx context.Context, st pveconf.Storage, at backup.Location) error {
+func (c *Catalog) maintainLocked(ctx context.Context, st pveconf.Storage, location backup.Location) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -231,15 +231,15 @@ func (c *Catalog) maintainLocked(ctx context.Context, st pveconf.Storage, at bac
 		c.holdLock(ctx, st)
 	})
 	// maintaining a directory only deletes leftover files, which is not worth a daily task on each node
-	if at.Repository == nil {
-		return c.Engine().Maintain(ctx, at)
+	if location.Repository == nil {
+		return c.Engine().Maintain(ctx, location)
 	}
 	cancelled := false
-	upid, err := c.Tasks.Start(ctx, "backupgc", at.Storage, func(taskCtx context.Context, t *task.Task) error {
+	upid, err := c.Tasks.Start(ctx, "backupgc", location.Storage, func(taskCtx context.Context, t *task.Task) error {
 		taskCtx, stop := context.WithCancel(backup.WithLog(taskCtx, t.Logf))
 		defer stop()
 		defer context.AfterFunc(ctx, stop)()
-		err := c.Engine().Maintain(taskCtx, at)
+		err := c.Engine().Maintain(taskCtx, location)
 		cancelled = taskCtx.Err() != nil
 		return err
 	})

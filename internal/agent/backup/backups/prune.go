@@ -39,13 +39,13 @@ func (c *Catalog) Retention(storage, text string) (r vzdump.Retention, set bool,
 // PruneAfter prunes the older backups of the guest to which the new backup, created, belongs. It never deletes the new
 // backup, nor those with a later time, which a wrong clock or time zone can cause.
 func (c *Catalog) PruneAfter(
-	ctx context.Context, at backup.Location, r vzdump.Retention, created backup.Info, logf func(string, ...any),
+	ctx context.Context, location backup.Location, r vzdump.Retention, created backup.Info, logf func(string, ...any),
 ) error {
 	if r.KeepsAll() {
 		return nil
 	}
 	later := map[string]bool{}
-	err := c.prune(ctx, at, r, created, func(b backup.Info) bool {
+	err := c.prune(ctx, location, r, created, func(b backup.Info) bool {
 		same := b.Type == created.Type && b.VMID == created.VMID && b.Identity == created.Identity
 		if same && b.Name != created.Name && b.Time.After(created.Time) {
 			later[b.Name] = true
@@ -61,19 +61,20 @@ func (c *Catalog) PruneAfter(
 
 // prune deletes the selected backups that r does not keep, except created, which is the new backup or zero.
 func (c *Catalog) prune(
-	ctx context.Context, at backup.Location, r vzdump.Retention, created backup.Info, selects func(backup.Info) bool,
+	ctx context.Context, location backup.Location, r vzdump.Retention, created backup.Info,
+	selects func(backup.Info) bool,
 	logf func(string, ...any),
 ) error {
 	logf("prune backups with retention: %s", r)
 	for try := 1; ; try++ {
-		all, err := c.listAt(ctx, at)
+		all, err := c.listAt(ctx, location)
 		if err != nil {
 			return err
 		}
-		if all = c.withAssignments(at.Storage, all); created.VMID != 0 {
+		if all = c.withAssignments(location.Storage, all); created.VMID != 0 {
 			all = slices.DeleteFunc(all, func(b backup.Info) bool { return b.VMID != created.VMID })
 		}
-		if err := c.adopt(ctx, at, all); err != nil {
+		if err := c.adopt(ctx, location, all); err != nil {
 			logf("NOTE: keeping older backups that cannot be assigned to a guest: %v", err)
 		}
 		var names []string
@@ -83,7 +84,7 @@ func (c *Catalog) prune(
 			}
 		}
 		if len(names) > 0 {
-			err = c.delete(ctx, at, names, logf)
+			err = c.delete(ctx, location, names, logf)
 		}
 		if err == nil {
 			logf("pruned %d backup(s) not covered by the retention", len(names))
@@ -94,14 +95,16 @@ func (c *Catalog) prune(
 	}
 }
 
-func (c *Catalog) delete(ctx context.Context, at backup.Location, names []string, logf func(string, ...any)) error {
+func (c *Catalog) delete(
+	ctx context.Context, location backup.Location, names []string, logf func(string, ...any),
+) error {
 	for _, name := range names {
-		logf("removing backup '%s:%s'", at.Storage, name)
+		logf("removing backup '%s:%s'", location.Storage, name)
 	}
-	c.requestMaintenance(ctx, at.Storage)
-	defer c.Changed(at.Storage)
+	c.requestMaintenance(ctx, location.Storage)
+	defer c.Changed(location.Storage)
 	ctx = backup.WithLog(ctx, logf)
-	return explainTimeout(ctx, at.Storage, c.Engine().Delete(ctx, at, names...))
+	return explainTimeout(ctx, location.Storage, c.Engine().Delete(ctx, location, names...))
 }
 
 // requestedRetention returns the retention for a user's prune request. It is an error if none is configured.
@@ -134,14 +137,14 @@ func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.Ma
 	if err != nil {
 		return nil, err
 	}
-	at, err := c.Locate(ctx, req.Storage)
+	location, err := c.Locate(ctx, req.Storage)
 	if err != nil {
 		return nil, err
 	}
 	all = slices.DeleteFunc(all, func(b backup.Info) bool { return req.VMID != 0 && b.VMID != req.VMID })
 	// A real prune keeps the backups that it cannot assign to a guest, but it has more time to assign them than this
 	// request. So after a timeout, the preview could be wrong.
-	if err := c.adopt(ctx, at, all); err != nil && ctx.Err() != nil {
+	if err := c.adopt(ctx, location, all); err != nil && ctx.Err() != nil {
 		return nil, storage.Unreachablef("node %s is still assigning the older backups on storage %s to their "+
 			"guests; retry",
 			c.Node, req.Storage)
@@ -157,10 +160,10 @@ func (c *Catalog) StartPrune(ctx context.Context, req api.PruneRequest) (string,
 	}
 	id, selects := taskID(req.Storage, req.VMID), c.selection(req)
 	return c.Tasks.Start(ctx, "prunebackups", id, func(ctx context.Context, t *task.Task) error {
-		at, err := c.Locate(ctx, req.Storage)
+		location, err := c.Locate(ctx, req.Storage)
 		if err != nil {
 			return err
 		}
-		return c.prune(ctx, at, r, backup.Info{}, selects, t.Logf)
+		return c.prune(ctx, location, r, backup.Info{}, selects, t.Logf)
 	})
 }

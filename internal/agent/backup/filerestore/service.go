@@ -28,7 +28,9 @@ type Deps struct {
 	// Resolve returns the location and the name of a backup.
 	Resolve func(ctx context.Context, volid string) (backup.Location, string, error)
 	// Browse opens a backup until ctx ends.
-	Browse func(ctx context.Context, at backup.Location, name string, o backup.BrowseOptions) (backup.Browser, error)
+	Browse func(
+		ctx context.Context, location backup.Location, name string, o backup.BrowseOptions,
+	) (backup.Browser, error)
 	// Cache is the directory for the image of the libguestfs appliance, the VM that reads guest file systems.
 	Cache string
 	// HasKVM reports whether VMs can use KVM on this node.

@@ -20,8 +20,8 @@ const (
 
 // session is an open backup.
 type session struct {
-	at   backup.Location
-	name string
+	location backup.Location
+	name     string
 	// browser and err may be read once ready is closed.
 	ready   chan struct{}
 	browser backup.Browser
@@ -38,11 +38,11 @@ type session struct {
 
 // use calls f with the open backup, and cancels f if it stops making progress.
 func (s *Service) use(ctx context.Context, volid string, f func(context.Context, backup.Browser) error) error {
-	at, name, err := s.Resolve(ctx, volid)
+	location, name, err := s.Resolve(ctx, volid)
 	if err != nil {
 		return err
 	}
-	sess, err := s.acquire(at, name)
+	sess, err := s.acquire(location, name)
 	if err != nil {
 		return err
 	}
@@ -55,12 +55,12 @@ func (s *Service) use(ctx context.Context, volid string, f func(context.Context,
 	if sess.err != nil {
 		return sess.err
 	}
-	working, stop := storage.WithStallTimeout(ctx, storage.StallTimeout)
+	stallCtx, stop := storage.WithStallTimeout(ctx, storage.StallTimeout)
 	defer stop()
-	switch err = f(working, sess.browser); {
+	switch err = f(stallCtx, sess.browser); {
 	case errors.Is(err, backup.ErrClosed):
 		s.retire(sess)
-	case err != nil && working.Err() != nil && ctx.Err() == nil:
+	case err != nil && stallCtx.Err() != nil && ctx.Err() == nil:
 		s.retire(sess)
 		return model.Errorf(model.ErrUnavailable, "reading backup %s has made no progress for %s; check that its "+
 			"storage responds, and retry", volid, storage.StallTimeout)
@@ -69,7 +69,7 @@ func (s *Service) use(ctx context.Context, volid string, f func(context.Context,
 }
 
 // acquire returns the backup's session. A new one replaces the session that has been idle longest.
-func (s *Service) acquire(at backup.Location, name string) (*session, error) {
+func (s *Service) acquire(location backup.Location, name string) (*session, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.ctx.Err() != nil {
@@ -80,7 +80,7 @@ func (s *Service) acquire(at backup.Location, name string) (*session, error) {
 		switch {
 		case sess == nil || sess.retired:
 			slot, oldest = i, time.Time{}
-		case sess.name == name && reflect.DeepEqual(sess.at, at):
+		case sess.name == name && reflect.DeepEqual(sess.location, location):
 			sess.calls++
 			return sess, nil
 		case sess.calls == 0 && !sess.lastUsed.After(oldest):
@@ -92,7 +92,7 @@ func (s *Service) acquire(at backup.Location, name string) (*session, error) {
 			"those downloads has ended", maxSessions)
 	}
 	previous := s.sessions[slot]
-	sess := &session{at: at, name: name, calls: 1, ready: make(chan struct{}), closed: make(chan struct{})}
+	sess := &session{location: location, name: name, calls: 1, ready: make(chan struct{}), closed: make(chan struct{})}
 	var ctx context.Context
 	ctx, sess.cancel = context.WithCancel(s.ctx)
 	s.sessions[slot] = sess
@@ -109,7 +109,7 @@ func (s *Service) run(ctx context.Context, sess, previous *session, slot int) {
 	}
 	// Each slot uses the Unix user of a VMID below 100, which no guest can have.
 	o := backup.BrowseOptions{Cache: s.Cache, User: model.VMID(1 + slot).User(), Emulate: !s.HasKVM()}
-	if sess.browser, sess.err = s.Browse(ctx, sess.at, sess.name, o); sess.err != nil {
+	if sess.browser, sess.err = s.Browse(ctx, sess.location, sess.name, o); sess.err != nil {
 		s.retire(sess)
 	}
 	close(sess.ready)

@@ -18,7 +18,9 @@ import (
 	"sauh.dev/sauh/internal/core/vzdump"
 )
 
-// Each function in this file requires the privileges of the API route that creates its setting.
+// Each function in this file requires the privileges of the API route that creates its setting. A reference is a
+// cluster setting that refers to the guest. Its field Sole marks a job or rule that has no effect without the guest,
+// and so was deleted together with it.
 
 // errRemoved reports a missing job or rule that also covered other guests. Destroying this guest did not delete it, so
 // a user may have removed it on purpose.
@@ -26,9 +28,9 @@ var errRemoved = errors.New("it no longer exists")
 
 func (p *Plan) addForward(ctx context.Context, f sdn.Forward) error {
 	f.VMID = p.request.VMID
-	err := p.needOnGuest("VM.Config.Network")
+	err := p.requirePrivilegeOnGuest("VM.Config.Network")
 	if err == nil && (f.Port < sdn.FirstForwardPort || f.Port > sdn.LastForwardPort) {
-		err = p.need("/", "Sys.Modify")
+		err = p.requirePrivilege("/", "Sys.Modify")
 		if !p.sameCluster() { // otherwise whoever wrote the foreign backup could claim a port such as 443 on every node
 			err = errOtherCluster
 		}
@@ -38,7 +40,7 @@ func (p *Plan) addForward(ctx context.Context, f sdn.Forward) error {
 	}
 	network, err := p.Networks.ForwardNetwork(f.VMID, f.Network)
 	if err == nil {
-		err = p.need(sdn.ACLPath(network.Zone, network.Name), "SDN.Use")
+		err = p.requirePrivilege(sdn.ACLPath(network.Zone, network.Name), "SDN.Use")
 	}
 	if err != nil {
 		return err
@@ -54,7 +56,7 @@ func (p *Plan) joinBackupJob(ctx context.Context, r reference, logf guest.Logf) 
 	if !p.sameCluster() {
 		return errOtherCluster
 	}
-	if err := p.need("/", "Sys.Modify"); err != nil {
+	if err := p.requirePrivilege("/", "Sys.Modify"); err != nil {
 		return err
 	}
 	inventory, err := p.Jobs.BackupInventory()
@@ -65,10 +67,10 @@ func (p *Plan) joinBackupJob(ctx context.Context, r reference, logf guest.Logf) 
 	var job vzdump.Job
 	err = p.Jobs.EditBackupJobs(ctx, func(f *vzdump.JobFile) (err error) {
 		if job, err = f.Job(r.ID); err != nil {
-			if job, err = p.formerJob(r); err != nil {
+			if job, err = p.rebuildDeletedJob(r); err != nil {
 				return err
 			}
-			return cmp.Or(p.mayRun(job, inventory), f.Add(job))
+			return cmp.Or(p.checkJobAllowed(job, inventory), f.Add(job))
 		}
 		key, compatible := "vmid", len(job.VMIDs) > 0
 		if r.Type == api.RefExclusion {
@@ -78,7 +80,7 @@ func (p *Plan) joinBackupJob(ctx context.Context, r reference, logf guest.Logf) 
 			return errors.New("the job now selects its guests in another way")
 		}
 		job = job.Changed(map[string]string{key: job.Values[key] + "," + id}, nil)
-		return cmp.Or(p.mayRun(job, inventory), f.Set(job))
+		return cmp.Or(p.checkJobAllowed(job, inventory), f.Set(job))
 	})
 	owner, _ := state.OwnerIn(p.Cache.Snapshot(), p.request.VMID)
 	if err == nil && r.Type == api.RefBackupJob && job.Node != "" && job.Node != owner.Node {
@@ -88,8 +90,8 @@ func (p *Plan) joinBackupJob(ctx context.Context, r reference, logf guest.Logf) 
 	return err
 }
 
-// formerJob rebuilds a job that was deleted together with its only guest.
-func (p *Plan) formerJob(r reference) (job vzdump.Job, err error) {
+// rebuildDeletedJob rebuilds a job that was deleted together with its only guest.
+func (p *Plan) rebuildDeletedJob(r reference) (job vzdump.Job, err error) {
 	switch {
 	case !r.Sole:
 		return job, errRemoved
@@ -105,15 +107,15 @@ func (p *Plan) formerJob(r reference) (job vzdump.Job, err error) {
 			return job, fmt.Errorf("a backup cannot set the option %s", key)
 		}
 	}
-	fleecing, _ := vzdump.ParseProperties("fleecing", r.Values["fleecing"]) // mayRun refuses an invalid value
+	fleecing, _ := vzdump.ParseProperties("fleecing", r.Values["fleecing"]) // checkJobAllowed refuses an invalid value
 	if storage, ok := fleecing.Get("storage"); ok {
-		err = p.need("/storage/"+storage, "Datastore.AllocateSpace")
+		err = p.requirePrivilege("/storage/"+storage, "Datastore.AllocateSpace")
 	}
 	return vzdump.NewJob(r.ID, r.Values).Changed(map[string]string{"vmid": p.request.VMID.String()}, nil), err
 }
 
-// mayRun checks that a job can run, and that the caller may prune the backups of its target.
-func (p *Plan) mayRun(job vzdump.Job, inventory vzdump.Inventory) error {
+// checkJobAllowed checks that a job can run, and that the caller may prune the backups of its target.
+func (p *Plan) checkJobAllowed(job vzdump.Job, inventory vzdump.Inventory) error {
 	o, err := inventory.Options(job)
 	switch {
 	case err != nil:
@@ -121,11 +123,11 @@ func (p *Plan) mayRun(job vzdump.Job, inventory vzdump.Inventory) error {
 	case o.DumpDir != "" && !p.isRoot():
 		return model.Errorf(model.ErrForbidden, "only root@pam can edit a job with the option dumpdir")
 	}
-	return p.need("/storage/"+o.Storage, "Datastore.Allocate")
+	return p.requirePrivilege("/storage/"+o.Storage, "Datastore.Allocate")
 }
 
 func (p *Plan) addReplication(ctx context.Context, values map[string]string) error {
-	if err := p.need("/vms", "VM.Replicate"); err != nil {
+	if err := p.requirePrivilege("/vms", "VM.Replicate"); err != nil {
 		return err
 	}
 	setup := api.ReplicationSetup{VMID: p.request.VMID, Values: state.Without(values, "remove_job")}
@@ -140,22 +142,22 @@ func (p *Plan) addReplication(ctx context.Context, values map[string]string) err
 // addDefaultHAResource adds an HA resource with default settings, as launching a guest with HA does. It serves callers
 // who lack the privilege to choose the settings.
 func (p *Plan) addDefaultHAResource(ctx context.Context, saved map[string]string, logf guest.Logf) error {
-	if err := p.needOnGuest("VM.PowerMgmt"); err != nil {
+	if err := p.requirePrivilegeOnGuest("VM.PowerMgmt"); err != nil {
 		return err
 	}
 	r := api.HAResource{
 		SID: p.request.Kind.SID(p.request.VMID), State: string(p.haState(pveconf.HAState(saved["state"]))),
 	}
 	err := p.enableHA(ctx, r, logf)
-	if lost := slices.Sorted(maps.Keys(state.Without(saved, "state"))); err == nil && len(lost) > 0 {
+	if omittedKeys := slices.Sorted(maps.Keys(state.Without(saved, "state"))); err == nil && len(omittedKeys) > 0 {
 		logf("WARN: its HA resource has default settings; ask an administrator to set %q again",
-			strings.Join(lost, ", "))
+			strings.Join(omittedKeys, ", "))
 	}
 	return err
 }
 
 func (p *Plan) addHAResource(ctx context.Context, values map[string]string, logf guest.Logf) error {
-	if p.need("/", "Sys.Console") != nil {
+	if p.requirePrivilege("/", "Sys.Console") != nil {
 		return p.addDefaultHAResource(ctx, values, logf)
 	}
 	r := api.HAResource{
@@ -179,9 +181,9 @@ func (p *Plan) addHAResource(ctx context.Context, values map[string]string, logf
 
 // haState returns the state to request for the restored HA resource, given its state in the backup.
 func (p *Plan) haState(saved pveconf.HAState) pveconf.HAState {
-	keeps := saved == pveconf.HAIgnored || saved == pveconf.HADisabled && !p.started
+	keepSavedState := saved == pveconf.HAIgnored || saved == pveconf.HADisabled && !p.started
 	switch {
-	case keeps && !p.request.HAManaged:
+	case keepSavedState && !p.request.HAManaged:
 		return saved
 	case p.started:
 		return pveconf.HAStarted
@@ -196,7 +198,7 @@ func (p *Plan) enableHA(ctx context.Context, r api.HAResource, logf guest.Logf) 
 	if !ok {
 		return err
 	}
-	if err := p.need("/vms", "VM.Replicate"); err != nil && missing.Job == "" {
+	if err := p.requirePrivilege("/vms", "VM.Replicate"); err != nil && missing.Job == "" {
 		return err
 	}
 	job, err := p.SetUpReplication(ctx, api.ReplicationSetup{VMID: missing.VMID, Job: missing.Job, HA: &r})
@@ -212,7 +214,7 @@ func (p *Plan) joinRule(ctx context.Context, r reference) error {
 		return errOtherCluster
 	}
 	file, err := p.Rules.Rules(ctx)
-	if err := cmp.Or(p.need("/", "Sys.Console"), err); err != nil {
+	if err := cmp.Or(p.requirePrivilege("/", "Sys.Console"), err); err != nil {
 		return err
 	}
 	withGuest := func(sids []string) string {

@@ -65,7 +65,7 @@ func (p *Plan) Pool(check func(pool string) error) string {
 		return p.request.Pool
 	}
 	pool := p.saved.References[i].ID
-	if p.poolErr = p.mayJoin(pool, p.saved.References[i].Holders); p.poolErr == nil {
+	if p.poolErr = p.checkPoolAllowed(pool, p.saved.References[i].Holders); p.poolErr == nil {
 		p.poolErr = check(pool)
 	}
 	if p.poolErr == nil {
@@ -74,7 +74,7 @@ func (p *Plan) Pool(check func(pool string) error) string {
 	return p.request.Pool
 }
 
-func (p *Plan) mayJoin(pool string, formerHolders []string) error {
+func (p *Plan) checkPoolAllowed(pool string, formerHolders []string) error {
 	users, err := p.Users()
 	if err != nil {
 		return err
@@ -98,19 +98,20 @@ func containsAll(list, items []string) bool {
 
 func (p *Plan) isRoot() bool { return p.request.Caller == nil || p.request.Caller.ID() == access.Root }
 
-func (p *Plan) need(path, privilege string) error {
+func (p *Plan) requirePrivilege(path, privilege string) error {
 	if p.isRoot() {
 		return nil
 	}
 	return p.request.Caller.Need(path, privilege)
 }
 
-// needOnGuest also counts the pool, which the guest joined after the caller's privileges were read.
-func (p *Plan) needOnGuest(privilege string) error {
-	if pool := p.request.Pool; pool != "" && p.need("/pool/"+pool, privilege) == nil {
+// requirePrivilegeOnGuest also accepts the privilege on the pool, which the guest joined after the caller's privileges
+// were read.
+func (p *Plan) requirePrivilegeOnGuest(privilege string) error {
+	if pool := p.request.Pool; pool != "" && p.requirePrivilege("/pool/"+pool, privilege) == nil {
 		return nil
 	}
-	return p.need("/vms/"+p.request.VMID.String(), privilege)
+	return p.requirePrivilege("/vms/"+p.request.VMID.String(), privilege)
 }
 
 // Apply creates the references of the restored guest, and logs each one that it does not create. It never makes HA
@@ -135,7 +136,7 @@ func (p *Plan) Apply(ctx context.Context, started bool, logf guest.Logf) {
 		case p.skipReason != "":
 			skipped = append(skipped, r.String())
 		default:
-			p.step(ctx, r, logf)
+			p.restoreReference(ctx, r, logf)
 		}
 	}
 	if len(skipped) > 0 {
@@ -143,7 +144,7 @@ func (p *Plan) Apply(ctx context.Context, started bool, logf guest.Logf) {
 	}
 }
 
-func (p *Plan) step(ctx context.Context, r reference, logf guest.Logf) {
+func (p *Plan) restoreReference(ctx context.Context, r reference, logf guest.Logf) {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
 	command, err := p.create(ctx, r, logf)

@@ -43,21 +43,22 @@ func (r *record) key() string { return IncompletePrefix + r.Token }
 
 func (s *Service) roster() state.Roster { return state.Roster{Cache: s.Files.Cache} }
 
-// claim returns the store value that makes this node responsible for the shared volumes in a restore's record.
-func (s *Service) claim(rec *record) ([]byte, error) {
+// ownershipValue returns the store value that makes this node responsible for the shared volumes in a restore's record.
+func (s *Service) ownershipValue(rec *record) ([]byte, error) {
 	self, err := s.roster().Node(s.Node)
 	return state.MustJSON(incomplete{
 		Node: s.Node, Joined: self.Joined, VMID: rec.VMID, Volumes: rec.Shared, Identities: rec.Identities,
 	}), err
 }
 
-// publish adds a volume that this restore has created on shared storage to the local record and to the store key.
-func (s *Service) publish(ctx context.Context, rec *record, v storage.Volume) error {
+// recordSharedVolume adds a volume that this restore has created on shared storage to the local record and to the store
+// key.
+func (s *Service) recordSharedVolume(ctx context.Context, rec *record, v storage.Volume) error {
 	if rec.Shared == nil {
 		rec.Shared = map[string]int64{}
 	}
 	rec.Shared[v.ID] = v.Size
-	value, err := s.claim(rec)
+	value, err := s.ownershipValue(rec)
 	if err := errors.Join(err, s.save(rec)); err != nil {
 		return err
 	}
@@ -80,19 +81,21 @@ func (s *Service) abandoned() map[string]storecache.Record[incomplete] {
 	found := map[string]storecache.Record[incomplete]{}
 	for token, r := range all {
 		node, err := s.roster().Node(r.Value.Node)
-		gone := errors.Is(err, model.ErrNotFound) || err == nil && node.Joined != r.Value.Joined
-		if r.Value.Node == s.Node { // an adoption was interrupted, or the node's state directory was lost
+		ownerGone := errors.Is(err, model.ErrNotFound) || err == nil && node.Joined != r.Value.Joined
+		// the local journal entry is missing if adopt was interrupted, or the node's state directory was lost
+		if r.Value.Node == s.Node {
 			_, err := os.Stat(s.records().OfRun(r.Value.VMID, token).Path)
-			gone = errors.Is(err, os.ErrNotExist)
+			ownerGone = errors.Is(err, os.ErrNotExist)
 		}
-		if g, err := s.Files.Owner(r.Value.VMID); gone && (err != nil || g.Node == s.Node) {
+		if g, err := s.Files.Owner(r.Value.VMID); ownerGone && (err != nil || g.Node == s.Node) {
 			found[token] = r
 		}
 	}
 	return found
 }
 
-// adopt gives this node a record of an abandoned restore, so that the usual cleanup deletes its volumes.
+// adopt makes this node responsible for an abandoned restore and creates a local journal entry for it, so that the
+// usual cleanup deletes its volumes.
 func (s *Service) adopt(ctx context.Context, token string, r storecache.Record[incomplete]) error {
 	if !s.Quorate() {
 		return journal.ErrPostponed
@@ -111,7 +114,7 @@ func (s *Service) adopt(ctx context.Context, token string, r storecache.Record[i
 			rec.New = append(rec.New, shortName(id))
 		}
 	}
-	value, err := s.claim(rec)
+	value, err := s.ownershipValue(rec)
 	if err != nil {
 		return err
 	}
@@ -125,8 +128,8 @@ func (s *Service) adopt(ctx context.Context, token string, r storecache.Record[i
 }
 
 // isLeftOver reports whether a volume of an abandoned restore still exists. It returns an error while that volume must
-// be kept.
-func (s *Service) isLeftOver(ctx context.Context, rec *record, id string) (left bool, err error) {
+// be kept, for example for an orphaned guest (one whose node was removed from the cluster).
+func (s *Service) isLeftOver(ctx context.Context, rec *record, id string) (exists bool, err error) {
 	guest := rec.VMID
 	_, orphaned := s.Files.Cache.Snapshot().Get(model.OrphanKey(guest))
 	if orphaned && s.Volumes.UserOf(id, guest) != "" {
@@ -138,7 +141,7 @@ func (s *Service) isLeftOver(ctx context.Context, rec *record, id string) (left 
 		return false, err
 	}
 	err = s.onStorage(ctx, id, func(ctx context.Context, d storage.Driver) error {
-		if why, err := s.whyKeep(ctx, rec, d, id); err != nil {
+		if why, err := s.reasonToKeep(ctx, rec, d, id); err != nil {
 			return err
 		} else if why != "" {
 			s.Log.Warn("keeping a volume of an interrupted restore, because "+why, "volume", id)
@@ -150,11 +153,11 @@ func (s *Service) isLeftOver(ctx context.Context, rec *record, id string) (left 
 				continue
 			}
 			// A removed node may only be partitioned, and not every storage has locks that would show its writer.
-			if left = true; time.Since(time.Unix(v.Changed, 0)) < storage.StallTimeout {
+			if exists = true; time.Since(time.Unix(v.Changed, 0)) < storage.StallTimeout {
 				return model.Errorf(model.ErrBusy, "volume %s was written recently", id)
 			}
 		}
 		return err
 	})
-	return left, err
+	return exists, err
 }

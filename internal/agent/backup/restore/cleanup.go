@@ -73,10 +73,10 @@ func (s *Service) recover(ctx context.Context, e journal.Entry[*record]) error {
 
 // finish cleans up at the end of a task, whether it has succeeded or not.
 func (s *Service) finish(ctx context.Context, rec *record, logf guest.Logf) {
-	if rec.release == nil { // the restore failed before it created anything
+	if rec.releaseStorages == nil { // the restore failed before it created anything
 		return
 	}
-	defer rec.release()
+	defer rec.releaseStorages()
 	if err := s.cleanUp(context.WithoutCancel(ctx), rec, logf); err != nil {
 		logf("WARN: the cleanup is incomplete and will be retried: %v", err)
 	}
@@ -90,13 +90,13 @@ func (s *Service) cleanUp(ctx context.Context, rec *record, logf guest.Logf) err
 	if err != nil {
 		return err
 	}
-	temporary := rec.hasMark(file.Value)
+	temporary := rec.isMarkedTemporary(file.Value)
 	if temporary {
 		// the temporary guest of a boot test has kept writing to the volumes since the task ended
-		if rec.release == nil && s.Processes.Get(rec.VMID) != nil {
+		if rec.releaseStorages == nil && s.Processes.Get(rec.VMID) != nil {
 			rec.Active = time.Now()
 		}
-		if err := s.stop(ctx, rec.VMID); err != nil {
+		if err := s.stopTemporaryGuest(ctx, rec.VMID); err != nil {
 			return err
 		}
 	}
@@ -112,19 +112,19 @@ func (s *Service) cleanUp(ctx context.Context, rec *record, logf guest.Logf) err
 		conf = g.Config
 	}
 	if !rec.Decided {
-		rec.decide(file.Value, conf)
+		rec.resolveOutcome(file.Value, conf)
 		if err := s.save(rec); err != nil {
 			logf("cannot update the record of the restore: %v", err) // deleting volumes may free the space for it
 		}
 	}
 	err = errors.Join(s.deleteVolumes(ctx, rec, conf, logf), s.deleteSnapshots(ctx, rec, conf))
 	if temporary {
-		err = errors.Join(err, s.remove(ctx, rec.VMID, file, err != nil))
+		err = errors.Join(err, s.removeTemporaryGuest(ctx, rec.VMID, file, err != nil))
 	}
 	if err != nil {
 		return err
 	}
-	return s.drop(ctx, rec)
+	return s.deleteRecord(ctx, rec)
 }
 
 // readAndBlockCommit returns the guest's configuration file on this node. If the restore's commit transaction may still
@@ -140,9 +140,9 @@ func (s *Service) readAndBlockCommit(ctx context.Context, rec *record) (store.KV
 	return file, state.WriteError("look up guest "+rec.VMID.String(), err)
 }
 
-// decide determines whether the restore was committed, and leaves in the record only the volumes to delete: the old
-// ones if it was, and the new ones otherwise.
-func (r *record) decide(file []byte, conf *pveconf.Guest) {
+// resolveOutcome determines whether the restore was committed, and leaves in the record only the volumes to delete: the
+// old ones if it was, and the new ones otherwise.
+func (r *record) resolveOutcome(file []byte, conf *pveconf.Guest) {
 	r.Decided = true
 	if r.Digest != "" && (r.Digest == pveconf.Digest(file) || slices.ContainsFunc(volumesOf(conf), r.isNew)) {
 		r.New = nil
@@ -158,14 +158,14 @@ func volumesOf(conf *pveconf.Guest) []string {
 
 // deleteVolumes deletes the record's volumes, except those that conf or another guest names.
 func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.Guest, logf guest.Logf) error {
-	created, err := s.findNew(ctx, rec)
+	created, err := s.findNewVolumes(ctx, rec)
 	errs := []error{err}
 	for _, id := range slices.Concat(created, rec.Obsolete) {
 		if conf.References(id) || s.Volumes.UserOf(id, rec.VMID) != "" {
 			continue
 		}
 		remove := func(ctx context.Context, d storage.Driver) error {
-			if why, err := s.whyKeep(ctx, rec, d, id); err != nil {
+			if why, err := s.reasonToKeep(ctx, rec, d, id); err != nil {
 				return err
 			} else if why != "" {
 				logf("WARN: keeping volume %s, because %s; if it is not needed, run `sauh storage free %[1]s`", id, why)
@@ -183,15 +183,15 @@ func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.
 	return errors.Join(errs...)
 }
 
-// whyKeep returns a reason to suspect that the volume now under this ID is not the one in the record, or "" if it is
-// safe to delete.
-func (s *Service) whyKeep(ctx context.Context, rec *record, d storage.Driver, id string) (string, error) {
+// reasonToKeep returns a reason to suspect that the volume now under this ID is not the one in the record, or "" if it
+// is safe to delete. A volume's identity is a value that distinguishes it from a later volume with the same name.
+func (s *Service) reasonToKeep(ctx context.Context, rec *record, d storage.Driver, id string) (string, error) {
 	identity, known := rec.Identities[id]
 	evidence := storages.ByName
 	switch {
 	case !known && d.Features().Shared:
 		return "the restore ended before it had identified it", nil
-	case identity == "" && rec.release != nil: // the task still runs, so the name is enough
+	case identity == "" && rec.releaseStorages != nil: // the task still runs, so the name is enough
 		return "", nil
 	case known:
 		evidence = storages.ByIdentity
@@ -211,15 +211,15 @@ func (s *Service) whyKeep(ctx context.Context, rec *record, d storage.Driver, id
 // isOverwritten reports whether a new volume on shared storage has changed its size since the task ended, for example
 // because a user copied another image over its file. It logs that such a volume is kept.
 func (s *Service) isOverwritten(rec *record, v storage.Volume) bool {
-	if size, listed := rec.Shared[v.ID]; rec.release != nil || !listed || v.Size == size {
+	if size, listed := rec.Shared[v.ID]; rec.releaseStorages != nil || !listed || v.Size == size {
 		return false
 	}
 	s.Log.Warn("keeping a volume of an interrupted restore, because its size has changed", "volume", v.ID)
 	return true
 }
 
-// findNew returns the IDs of the record's new volumes that exist.
-func (s *Service) findNew(ctx context.Context, rec *record) (ids []string, failed error) {
+// findNewVolumes returns the IDs of the record's new volumes that exist.
+func (s *Service) findNewVolumes(ctx context.Context, rec *record) (ids []string, failed error) {
 	var listed []string
 	for _, short := range rec.New {
 		name, _ := state.VolumeStorage(short)
@@ -280,8 +280,8 @@ func (s *Service) onStorage(ctx context.Context, id string, f func(context.Conte
 	return f(ctx, drv)
 }
 
-// stop ends the temporary guest of a boot test.
-func (s *Service) stop(ctx context.Context, id model.VMID) error {
+// stopTemporaryGuest stops the temporary guest of a boot test.
+func (s *Service) stopTemporaryGuest(ctx context.Context, id model.VMID) error {
 	p := s.Processes.Get(id)
 	if p == nil {
 		return s.Processes.Unknown(id)
@@ -294,10 +294,10 @@ func (s *Service) stop(ctx context.Context, id model.VMID) error {
 	return p.WaitCleaned(ctx)
 }
 
-// remove deletes a placeholder or a temporary guest. Permissions and firewall rules that were prepared for its ID stay.
-// leftovers says that some of its volumes remain. The ID is then marked as deleted, so that a pool's user cannot get
-// those volumes by creating a guest with it.
-func (s *Service) remove(ctx context.Context, id model.VMID, file store.KV, leftovers bool) error {
+// removeTemporaryGuest deletes a placeholder or a temporary guest. Permissions and firewall rules that were prepared
+// for its ID stay. leftovers means that some of its volumes remain. The ID is then marked as deleted, so that a pool's
+// user cannot get those volumes by creating a guest with it.
+func (s *Service) removeTemporaryGuest(ctx context.Context, id model.VMID, file store.KV, leftovers bool) error {
 	keys := []string{file.Key, model.VMIDPrefix + id.String(), model.DeletedKey(id)}
 	err := state.EditKeys(ctx, s.Store, "remove guest "+id.String(), keys, func(old [][]byte) ([][]byte, error) {
 		switch {

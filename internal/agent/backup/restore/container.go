@@ -136,9 +136,9 @@ func replaceLayout(j *job) error {
 func planMount(j *job, m pveconf.Mount, requested int64) error {
 	image := slices.IndexFunc(j.manifest.Disks, func(d backup.Disk) bool { return d.Device == m.Key })
 	_, overridden := j.Params[m.Key]
-	covers := func(saved pveconf.Mount) bool { return saved.Path == m.Path && j.hasData(saved.Key) }
+	backedUpAtSamePath := func(saved pveconf.Mount) bool { return saved.Path == m.Path && j.hasData(saved.Key) }
 	switch {
-	case m.Bind() && image < 0 && !slices.ContainsFunc(j.saved.Config.Container().Mounts, covers):
+	case m.Bind() && image < 0 && !slices.ContainsFunc(j.saved.Config.Container().Mounts, backedUpAtSamePath):
 		if !j.bootTest && !overridden {
 			j.note("%s (%s) is a bind mount of %s, whose files are not in the backup", m.Key, m.Path, m.Volume)
 		}
@@ -206,7 +206,7 @@ func (s containers) fill(ctx context.Context, j *job, logf guest.Logf) error {
 	}
 	err := lxc.CreateTree(ctx, s.Creator.RunDir, volumes, func(root *os.File) error {
 		t := &backup.Tree{Root: root, IgnoreErrors: j.Container != nil && j.Container.IgnoreUnpackErrors}
-		return s.Engine.Restore(ctx, j.at, j.name, backup.RestoreRequest{Tree: t})
+		return s.Engine.Restore(ctx, j.location, j.name, backup.RestoreRequest{Tree: t})
 	})
 	if errors.Is(err, storage.ErrNoSpace) && !j.bootTest {
 		return fmt.Errorf("%w; --rootfs STORAGE:SIZE_IN_GIB and --mpN set the sizes", err)
@@ -218,7 +218,7 @@ func (s containers) fillImages(ctx context.Context, j *job, logf guest.Logf) err
 	if j.Container != nil && j.Container.IgnoreUnpackErrors {
 		logf("NOTE: ignore-unpack-errors has no effect, because the backup has images and nothing is unpacked")
 	}
-	if err := s.Engine.Restore(ctx, j.at, j.name, j.images()); err != nil {
+	if err := s.Engine.Restore(ctx, j.location, j.name, j.images()); err != nil {
 		return err
 	}
 	for _, v := range j.volumes {

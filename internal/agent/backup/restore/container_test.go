@@ -29,7 +29,8 @@ func TestAMountPointIsReplacedOnlyIfTheBackupHasItsData(t *testing.T) {
 		"repository of 0.2.0": {[]byte(text), []backup.Disk{root}, true},
 	} {
 		j := &job{
-			old: old, saved: testutil.Value(vzdump.ParseSavedConfig(model.CT, tt.file))(t), storages: storages.Set{},
+			replaced: old, saved: testutil.Value(vzdump.ParseSavedConfig(model.CT, tt.file))(t),
+			storages: storages.Set{},
 		}
 		j.Kind, j.VMID, j.conf, j.manifest.Disks = model.CT, 100, j.saved.Config.Clone(), tt.images
 		for _, m := range j.conf.Container().Mounts {

@@ -34,12 +34,12 @@ func (containers) isolate(j *job) error {
 			errs = append(errs, conf.Set(key, value))
 		}
 	}
-	ownMap := !slices.ContainsFunc(c.Raw, mapsNodeIDs)
-	if !ownMap {
+	keepIDMap := !slices.ContainsFunc(c.Raw, mapsNodeIDs)
+	if !keepIDMap {
 		j.note("lxc.idmap gives the container users or groups of the node, so it is tested with the default map")
 	}
 	for _, p := range c.Raw {
-		if slices.Contains(kept, p.Key) && (ownMap || p.Key != "lxc.idmap") {
+		if slices.Contains(kept, p.Key) && (keepIDMap || p.Key != "lxc.idmap") {
 			errs = append(errs, conf.AddRaw(p.Key, p.Value))
 		}
 	}
@@ -94,7 +94,7 @@ func (containers) awaitBoot(ctx context.Context, p *guest.Process, logf guest.Lo
 }
 
 // systemdState returns the output of `systemctl is-system-running`, which is empty without that program.
-func systemdState(ctx context.Context, c *lxcct.Container) (text string, answered bool) {
+func systemdState(ctx context.Context, c *lxcct.Container) (text string, inTime bool) {
 	ctx, cancel := context.WithTimeout(ctx, steadyTime)
 	defer cancel()
 	var out firstBytes

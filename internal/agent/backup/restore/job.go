@@ -54,24 +54,24 @@ type job struct {
 	firewall []byte
 	// references plans the cluster settings that refer to the guest, such as its HA resource. It is nil in a boot test.
 	references *references.Plan
-	// old is the guest that is replaced, or nil.
-	old *pveconf.Guest
-	// reserved is the configuration file that the commit expects to replace: the old guest's or the placeholder's,
+	// replaced is the configuration of the guest that the restore overwrites, or nil.
+	replaced *pveconf.Guest
+	// expectedFile is the configuration file that the commit expects to replace: the old guest's or the placeholder's,
 	// which reserves a new ID.
-	reserved []byte
+	expectedFile []byte
 	// messages are for the task's log.
 	messages []string
 }
 
 // source is the location and name of a backup.
 type source struct {
-	at   backup.Location
-	name string
+	location backup.Location
+	name     string
 }
 
-func (s source) close() {
-	if s.at.Stream != nil {
-		s.at.Stream.Close()
+func (s source) closeStream() {
+	if s.location.Stream != nil {
+		s.location.Stream.Close()
 	}
 }
 

@@ -25,10 +25,10 @@ import (
 
 // open finds a backup and reads its manifest.
 func (s *Service) open(ctx context.Context, archive string) (src source, m backup.Manifest, err error) {
-	if src.at, src.name, err = s.Catalog.Resolve(ctx, archive); err != nil {
+	if src.location, src.name, err = s.Catalog.Resolve(ctx, archive); err != nil {
 		return src, m, err
 	}
-	if m, err = s.Engine.Manifest(ctx, src.at, src.name); err != nil {
+	if m, err = s.Engine.Manifest(ctx, src.location, src.name); err != nil {
 		return src, m, fmt.Errorf("read %s: %w", archive, err)
 	}
 	return src, m, nil
@@ -37,13 +37,13 @@ func (s *Service) open(ctx context.Context, archive string) (src source, m backu
 // openStream makes the standard input of a command the job's source, and reads its manifest.
 func (s *Service) openStream(ctx context.Context, j *job, socket string) (err error) {
 	j.Archive = "standard input"
-	if j.at.Stream, err = backup.DialStream(ctx, socket); err != nil {
+	if j.location.Stream, err = backup.DialStream(ctx, socket); err != nil {
 		return err
 	}
-	if err := j.at.Stream.ReadHead(ctx); err != nil {
+	if err := j.location.Stream.ReadHead(ctx); err != nil {
 		return err
 	}
-	j.manifest, err = s.Engine.Manifest(ctx, j.at, "")
+	j.manifest, err = s.Engine.Manifest(ctx, j.location, "")
 	return err
 }
 
@@ -65,8 +65,9 @@ func guestIn(archive string, m backup.Manifest) (model.GuestKind, []byte, error)
 	return kind, file, nil
 }
 
-// plan completes a job whose request and manifest are set, and checks the caller's permissions. It changes nothing
-// outside j.
+// plan completes a job whose request and manifest are set, and checks the caller's permissions. It returns the restore
+// steps for the guest's kind (VM or container), and changes nothing outside j. A boot test restores into a temporary
+// guest without a network, to check that the backup boots.
 func (s *Service) plan(ctx context.Context, j *job) (kind, error) {
 	k := s.kindOf(j.Kind)
 	var err error
@@ -105,8 +106,8 @@ func (j *job) authorize(ctx context.Context, planned *pveconf.Guest) error {
 		return nil
 	}
 	p := api.RestorePlan{Kind: j.Kind, Values: asCreateParams(planned), Pool: j.Pool, Firewall: j.firewall != nil}
-	if j.old != nil {
-		p.Replaced = asCreateParams(j.old)
+	if j.replaced != nil {
+		p.Replaced = asCreateParams(j.replaced)
 	}
 	return j.Authorize(ctx, p)
 }
@@ -119,7 +120,7 @@ func (s *Service) parse(j *job) error {
 	}
 	if kind != j.Kind {
 		command := "sauh backup restore"
-		if j.at.Stream != nil {
+		if j.location.Stream != nil {
 			command = map[model.GuestKind]string{model.VM: "qmrestore - VMID", model.CT: "pct restore VMID -"}[kind]
 		}
 		return model.Invalidf("archive", "%s is the backup of a %s, not of a %s; use `%s`",
@@ -174,7 +175,8 @@ func asCreateParams(conf *pveconf.Guest) map[string]string {
 	return values
 }
 
-// planFirewall takes the backup's firewall file. As in Proxmox VE, a guest keeps its rules if the backup has none.
+// planFirewall selects the backup's firewall file for the restore. As in Proxmox VE, a guest keeps its rules if the
+// backup has none.
 func (s *Service) planFirewall(ctx context.Context, j *job) error {
 	name := backup.VMFirewall
 	if j.Kind == model.CT {
@@ -187,8 +189,8 @@ func (s *Service) planFirewall(ctx context.Context, j *job) error {
 	if err := limits.CheckFile(key, nil, file); err != nil {
 		return fmt.Errorf("the firewall rules in %s: %w", j.Archive, err)
 	}
-	now, err := state.Read(ctx, s.Store, key)
-	if err != nil || bytes.Equal(now.Value, file) {
+	current, err := state.Read(ctx, s.Store, key)
+	if err != nil || bytes.Equal(current.Value, file) {
 		return state.WriteError("read the firewall rules of guest "+j.VMID.String(), err)
 	}
 	if err := nicfilter.ValidateGuest(s.Files.Cache.Snapshot(), file); err != nil {
@@ -201,11 +203,14 @@ func (s *Service) planFirewall(ctx context.Context, j *job) error {
 // check refuses a restore that would certainly fail after its data has been written, and warns about settings that will
 // not work.
 func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) error {
-	j.references = s.References.Plan(j.GuestRestoreRequest, j.manifest.Files[backup.References], j.old != nil)
+	// The backup also has the cluster settings that referred to the guest, such as its pool and HA resource. Unless the
+	// request names a pool, the guest returns to its former one if the caller may add it and the checks below pass.
+	j.references = s.References.Plan(j.GuestRestoreRequest, j.manifest.Files[backup.References], j.replaced != nil)
 	j.Pool = j.references.Pool(func(pool string) error {
-		in := *j
-		in.Pool = pool
-		return cmp.Or(s.addToPool(ctx, &in, &store.Txn{}), s.Quotas.Check(ctx, in.growth()), in.authorize(ctx, planned))
+		inPool := *j
+		inPool.Pool = pool
+		return cmp.Or(s.addToPool(ctx, &inPool, &store.Txn{}), s.Quotas.Check(ctx, inPool.quotaChange()),
+			inPool.authorize(ctx, planned))
 	})
 	if err := s.addToPool(ctx, j, &store.Txn{}); err != nil {
 		return err
@@ -213,8 +218,9 @@ func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) err
 	if err := j.checkHA(planned, s.Resources.IsManaged(j.VMID)); err != nil {
 		return err
 	}
-	if j.old != nil {
-		if err := s.Recoverable.CheckGuest(j.VMID, j.old, planned); err != nil {
+	if j.replaced != nil {
+		// refuse a replacement after which HA could no longer recover the guest on another node
+		if err := s.Recoverable.CheckGuest(j.VMID, j.replaced, planned); err != nil {
 			return err
 		}
 		if err := s.checkUnused(ctx, j); err != nil {
@@ -226,6 +232,8 @@ func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) err
 	for _, problem := range provision.Problems(ctx, j.conf) {
 		j.warn("correct this setting after the restore: %s", problem)
 	}
+	// Report the settings that Sauh ignores, and the unmet ones, which have no effect because a setting that they
+	// depend on is missing or conflicts.
 	for _, loss := range slices.Concat(pveconf.IgnoredGuestSettings(j.conf), pveconf.Unmet(j.conf)) {
 		j.note("%s", loss.Warning())
 	}
@@ -239,6 +247,7 @@ func (j *job) checkHA(planned *pveconf.Guest, managed bool) error {
 		return model.Invalidf("archive", "%s is the backup of a template, which cannot be started or HA-managed; "+
 			"restore it to a new ID without start and ha-managed", j.Archive)
 	}
+	// A guest cannot run on another node if it uses resources of this host, or needs a disk on local storage.
 	why, remedy := planned.HostAccess(), "remove that setting"
 	if why == "" {
 		why = j.storages.LocalReason(state.EssentialDisks(planned.Disks(), j.storages.All))
@@ -281,7 +290,7 @@ func (s *Service) warnOfDuplicateIdentity(j *job) {
 					g.ID, c.Address, c.Bridge)
 			}
 		}
-		if name := j.conf.Name(); j.old == nil && name != "" && name == g.Config.Name() {
+		if name := j.conf.Name(); j.replaced == nil && name != "" && name == g.Config.Name() {
 			j.note("guest %s is also named %s; consider another name, such as %[2]s-restored", g.ID, name)
 		}
 	}

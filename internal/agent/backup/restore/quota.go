@@ -6,9 +6,9 @@ import (
 	"sauh.dev/sauh/internal/core/quota"
 )
 
-// growth returns the quota change for the restored guest. The volumes that it replaces do not count, so that a guest in
-// a full pool can be restored.
-func (j *job) growth() quota.Change {
+// quotaChange returns the quota change for the restored guest. The volumes that it replaces do not count, so that a
+// guest in a full pool can be restored.
+func (j *job) quotaChange() quota.Change {
 	conf := j.conf.Clone()
 	for _, v := range j.volumes {
 		_ = v.attach(conf, v.storage+":vm-"+j.VMID.String()+"-new-"+v.key) // job.planned has already reported any error
@@ -23,11 +23,11 @@ func (j *job) growth() quota.Change {
 // checkQuota refuses a guest that does not fit into its pool. Under a cores limit, a new container gets one core unless
 // the backup or the request says otherwise.
 func (s *Service) checkQuota(ctx context.Context, j *job) error {
-	if j.old == nil && quota.Uncapped(j.conf) && s.Quotas.CapsCores(j.VMID, j.Pool) {
+	if j.replaced == nil && quota.Uncapped(j.conf) && s.Quotas.CapsCores(j.VMID, j.Pool) {
 		j.note("the container gets one core, because its pool has a cores limit")
 		if err := j.conf.Set("cores", "1"); err != nil {
 			return err
 		}
 	}
-	return s.Quotas.Check(ctx, j.growth())
+	return s.Quotas.Check(ctx, j.quotaChange())
 }

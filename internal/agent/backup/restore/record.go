@@ -48,8 +48,8 @@ type record struct {
 	// modification time of the record's file.
 	Active time.Time `json:"active,omitzero"`
 
-	bootTest bool
-	release  func() // releases the hold on the storages; nil unless the task is running and has taken it
+	bootTest        bool
+	releaseStorages func() // releases the hold on the storages; nil unless the task is running and has taken it
 }
 
 func newRecord(j *job) *record {
@@ -77,7 +77,7 @@ func (s *Service) save(rec *record) error { return s.entryOf(rec).Put(rec) }
 
 // keepActive updates the modification time of the record's file until its storages are released.
 func (s *Service) keepActive(rec *record) {
-	path, release := s.entryOf(rec).Path, rec.release
+	path, release := s.entryOf(rec).Path, rec.releaseStorages
 	ctx, cancel := context.WithCancel(context.Background())
 	stopped := make(chan struct{})
 	go func() {
@@ -87,14 +87,14 @@ func (s *Service) keepActive(rec *record) {
 			_ = unix.Utimes(path, nil) // it may not exist
 		}
 	}()
-	rec.release = func() {
+	rec.releaseStorages = func() {
 		cancel()
 		<-stopped
 		release()
 	}
 }
 
-func (s *Service) drop(ctx context.Context, rec *record) error {
+func (s *Service) deleteRecord(ctx context.Context, rec *record) error {
 	if rec.Shared != nil {
 		if err := s.setKey(ctx, rec, nil); err != nil {
 			return err
@@ -103,8 +103,8 @@ func (s *Service) drop(ctx context.Context, rec *record) error {
 	return s.entryOf(rec).Delete()
 }
 
-// mark adds the token and a lock to conf, which marks it as a temporary guest that the cleanup removes.
-func (r *record) mark(conf *pveconf.Guest) error {
+// markTemporary adds the token and a lock to conf, which marks it as a temporary guest that the cleanup removes.
+func (r *record) markTemporary(conf *pveconf.Guest) error {
 	what := "This guest is being restored from a backup."
 	if r.bootTest {
 		what = "This temporary guest tests whether a backup boots."
@@ -112,7 +112,7 @@ func (r *record) mark(conf *pveconf.Guest) error {
 	return errors.Join(conf.Set("description", what+" ("+r.Token+")"), conf.Set("lock", pveconf.LockCreate))
 }
 
-func (r *record) hasMark(file []byte) bool { return bytes.Contains(file, []byte(r.Token)) }
+func (r *record) isMarkedTemporary(file []byte) bool { return bytes.Contains(file, []byte(r.Token)) }
 
 // isNew reports whether a volume is one of r.New.
 func (r *record) isNew(id string) bool { return slices.Contains(r.New, shortName(id)) }
@@ -157,7 +157,7 @@ func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) 
 		}
 		s.identify(ctx, rec, created.ID)
 		if drv.Features().Shared {
-			err = s.publish(ctx, rec, created)
+			err = s.recordSharedVolume(ctx, rec, created)
 		} else {
 			err = s.save(rec)
 		}
@@ -182,8 +182,8 @@ func takenNames(ctx context.Context, j *job, drv storage.Driver) ([]string, erro
 	for _, v := range existing {
 		names = append(names, shortName(v.ID))
 	}
-	if j.old != nil {
-		for _, id := range volumesOf(j.old) {
+	if j.replaced != nil {
+		for _, id := range volumesOf(j.replaced) {
 			names = append(names, shortName(id))
 		}
 	}

@@ -42,6 +42,7 @@ func (s *Service) guestToReplace(ctx context.Context, r api.GuestRestoreRequest)
 
 // readReplaceable reads the configuration of a guest of this node, and refuses one that must not be replaced now.
 func (s *Service) readReplaceable(ctx context.Context, id model.VMID) (*pveconf.Guest, error) {
+	// Unknown fails if this node cannot tell whether the guest is running
 	if err := s.Processes.Unknown(id); err != nil {
 		return nil, err
 	}
@@ -66,6 +67,7 @@ func (s *Service) readReplaceable(ctx context.Context, id model.VMID) (*pveconf.
 		why = kind.Noun() + " is running; stop it first"
 	case lock != "" && lock != disks.LockSuspended:
 		why = kind.Noun() + " is locked (" + lock + ")"
+	// an Intent is the record of a migration in progress
 	case o.Intent.Revision != 0:
 		why = "it is being migrated"
 	case failover:
@@ -82,6 +84,7 @@ func (s *Service) failoverPending(ctx context.Context, id model.VMID) (bool, err
 	records, _, err := s.Store.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
 	return slices.ContainsFunc(records, func(kv store.KV) bool {
 		var f model.Failover
+		// Snapshot is empty until the replicas have been promoted
 		return json.Unmarshal(kv.Value, &f) == nil && f.Snapshot == ""
 	}), state.WriteError("look up guest "+id.String(), err)
 }
@@ -89,23 +92,23 @@ func (s *Service) failoverPending(ctx context.Context, id model.VMID) (bool, err
 // oldVolumes splits the volumes of the replaced guest. As in Proxmox VE, a disk is deleted only if the backup has one
 // for its key, and the others are kept as unused. Saved memory and an obsolete cloud-init drive are deleted too.
 func (j *job) oldVolumes() (obsolete, kept []string) {
-	if j.old == nil {
+	if j.replaced == nil {
 		return nil, nil
 	}
 	var superseded []string
-	for _, d := range j.old.OwnDisks() {
+	for _, d := range j.replaced.OwnDisks() {
 		restored := func(v volume) bool { return v.key == d.Key && j.hasData(v.key) }
 		if slices.ContainsFunc(j.volumes, restored) {
 			superseded = append(superseded, d.Value)
 		}
 	}
-	memory, _ := j.old.Get("vmstate")
+	memory, _ := j.replaced.Get("vmstate")
 	superseded = append(superseded, memory)
-	snapshots, _ := j.old.Snapshots() // an unreadable snapshot contributes no volumes
+	snapshots, _ := j.replaced.Snapshots() // an unreadable snapshot contributes no volumes
 	for _, snapshot := range snapshots {
 		superseded = append(superseded, snapshot.VMState)
 	}
-	for _, id := range volumesOf(j.old) {
+	for _, id := range volumesOf(j.replaced) {
 		switch {
 		case !state.OwnsVolume(j.VMID, id) || pveconf.IsCloudInit(id) && j.conf.References(id):
 		case slices.Contains(superseded, id) || pveconf.IsCloudInit(id):
@@ -119,9 +122,9 @@ func (j *job) oldVolumes() (obsolete, kept []string) {
 
 // hasData reports whether the backup has the content of a new volume. A mount point that it omits is created empty.
 func (j *job) hasData(key string) bool {
-	is := func(d pveconf.BackupDisk) bool { return d.Key == key }
+	hasKey := func(d pveconf.BackupDisk) bool { return d.Key == key }
 	return j.Kind == model.VM ||
-		slices.ContainsFunc(j.saved.Config.BackupDisks(), is) && !slices.ContainsFunc(j.saved.Missing(), is)
+		slices.ContainsFunc(j.saved.Config.BackupDisks(), hasKey) && !slices.ContainsFunc(j.saved.Missing(), hasKey)
 }
 
 // checkUnused refuses to replace a guest whose disks other guests need, as the linked clones of a template do.
@@ -151,28 +154,28 @@ func (s *Service) checkUnused(ctx context.Context, j *job) error {
 // configuration. A guest that is being replaced is not modified; its in-memory lock on this node excludes other
 // operations.
 func (s *Service) reserve(ctx context.Context, j *job, rec *record) error {
-	if j.old != nil {
+	if j.replaced != nil {
 		return s.checkUnchanged(ctx, j)
 	}
 	if err := s.save(rec); err != nil {
 		return err
 	}
 	placeholder := pveconf.NewGuest(j.Kind)
-	if err := rec.mark(placeholder); err != nil {
+	if err := rec.markTemporary(placeholder); err != nil {
 		return err
 	}
-	j.reserved = placeholder.Bytes()
-	_, err := state.NewGuest{Node: s.Node, ID: j.VMID, Kind: j.Kind, File: j.reserved}.Commit(ctx, s.Store)
+	j.expectedFile = placeholder.Bytes()
+	_, err := state.NewGuest{Node: s.Node, ID: j.VMID, Kind: j.Kind, File: j.expectedFile}.Commit(ctx, s.Store)
 	return err
 }
 
 // checkUnchanged repeats the checks of the guest that is replaced.
 func (s *Service) checkUnchanged(ctx context.Context, j *job) error {
-	now, err := s.readReplaceable(ctx, j.VMID)
+	current, err := s.readReplaceable(ctx, j.VMID)
 	if err != nil {
 		return err
 	}
-	if j.reserved = j.old.Bytes(); !bytes.Equal(now.Bytes(), j.reserved) {
+	if j.expectedFile = j.replaced.Bytes(); !bytes.Equal(current.Bytes(), j.expectedFile) {
 		return errChanged(j.VMID)
 	}
 	return s.checkUnused(ctx, j)
@@ -189,11 +192,11 @@ func (s *Service) commit(ctx context.Context, j *job, rec *record, logf guest.Lo
 	}
 	// cancellation is ignored from here on, so that the task's result matches the store
 	ctx = context.WithoutCancel(ctx)
-	if j.old != nil {
+	if j.replaced != nil {
 		if err := s.whenQuorate(ctx, func() error { return s.checkUnchanged(ctx, j) }); err != nil {
 			return err
 		}
-		snapshots, _ := j.old.Snapshots()
+		snapshots, _ := j.replaced.Snapshots()
 		for _, snapshot := range snapshots {
 			rec.Snapshots = append(rec.Snapshots, snapshot.Name)
 		}
@@ -229,19 +232,22 @@ func (s *Service) whenQuorate(ctx context.Context, f func() error) error {
 
 // commitOnce is idempotent, so that it can be repeated after a lost response.
 func (s *Service) commitOnce(ctx context.Context, j *job, rec *record, file []byte) error {
-	now, err := state.Read(ctx, s.Store, j.Kind.ConfigKey(s.Node, j.VMID))
+	current, err := state.Read(ctx, s.Store, j.Kind.ConfigKey(s.Node, j.VMID))
 	switch {
 	case err != nil:
 		return err
-	case now.ModRevision != 0 && bytes.Equal(now.Value, j.reserved):
-	case now.ModRevision != 0 && bytes.Equal(now.Value, file):
+	case current.ModRevision != 0 && bytes.Equal(current.Value, j.expectedFile):
+	case current.ModRevision != 0 && bytes.Equal(current.Value, file):
 		return nil
 	default:
 		return errChanged(j.VMID)
 	}
+	// The second condition requires that the guest has no migration record (model.Intent).
 	txn := store.Txn{
-		If:   []store.Cond{{Key: now.Key, Revision: now.ModRevision}, {Key: model.IntentPrefix + j.VMID.String()}},
-		Then: []store.Op{store.Put(now.Key, file)},
+		If: []store.Cond{
+			{Key: current.Key, Revision: current.ModRevision}, {Key: model.IntentPrefix + j.VMID.String()},
+		},
+		Then: []store.Op{store.Put(current.Key, file)},
 	}
 	if rec.Shared != nil && !j.bootTest { // the volumes of a boot test remain temporary
 		volumes, err := state.Read(ctx, s.Store, rec.key())

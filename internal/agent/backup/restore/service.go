@@ -37,23 +37,25 @@ type Catalog interface {
 type Deps struct {
 	Node string
 	// Dir holds the records of restores that are in progress or not cleaned up.
-	Dir        string
-	Log        *slog.Logger
-	Store      store.Store
-	Quorate    func() bool
-	Files      state.Guests
-	Tasks      guest.Tasks
-	Storages   *storages.Service
-	Volumes    *guest.Volumes
-	Processes  *guest.Table
-	Resources  *guest.Resources
-	Creator    *provision.Creator
-	Starter    *lifecycle.Starter
-	Disks      *disks.Service
-	Quotas     *quotas.Service
-	Catalog    Catalog
-	Engine     backup.Engine
-	Arbiters   *arbiter.Guests
+	Dir       string
+	Log       *slog.Logger
+	Store     store.Store
+	Quorate   func() bool
+	Files     state.Guests
+	Tasks     guest.Tasks
+	Storages  *storages.Service
+	Volumes   *guest.Volumes
+	Processes *guest.Table
+	Resources *guest.Resources
+	Creator   *provision.Creator
+	Starter   *lifecycle.Starter
+	Disks     *disks.Service
+	Quotas    *quotas.Service
+	Catalog   Catalog
+	Engine    backup.Engine
+	// Arbiters keeps replication from using a guest's disks while they are replaced.
+	Arbiters *arbiter.Guests
+	// References restores the cluster settings that referred to a guest, such as its pool and HA resource.
 	References *references.Service
 	// AddHAResource adds an HA resource.
 	AddHAResource func(ctx context.Context, r api.HAResource) error
@@ -84,7 +86,7 @@ func (s *Service) RestoreBackup(ctx context.Context, r api.GuestRestoreRequest) 
 	j := &job{GuestRestoreRequest: r}
 	defer func() {
 		if err != nil {
-			j.close()
+			j.closeStream()
 		}
 	}()
 	socket, isStream := vzdump.StreamSocket(r.Archive)
@@ -93,7 +95,7 @@ func (s *Service) RestoreBackup(ctx context.Context, r api.GuestRestoreRequest) 
 			return "", err
 		}
 	}
-	if j.old, err = s.guestToReplace(ctx, r); err != nil {
+	if j.replaced, err = s.guestToReplace(ctx, r); err != nil {
 		return "", err
 	}
 	if !isStream {
@@ -106,7 +108,7 @@ func (s *Service) RestoreBackup(ctx context.Context, r api.GuestRestoreRequest) 
 		return "", err
 	}
 	run := func(ctx context.Context, t *task.Task) error {
-		defer j.close()
+		defer j.closeStream()
 		for _, note := range r.Notes {
 			t.Logf("NOTE: %s", note)
 		}
@@ -132,7 +134,7 @@ func (s *Service) BackupConfig(ctx context.Context, archive string) (string, err
 
 // restore replaces or creates the guest. The caller holds the guest's lock.
 func (s *Service) restore(ctx context.Context, k kind, j *job, logf guest.Logf) error {
-	unreserve, err := s.Quotas.Reserve(ctx, j.growth())
+	unreserve, err := s.Quotas.Reserve(ctx, j.quotaChange())
 	if err != nil {
 		return err
 	}
@@ -148,7 +150,7 @@ func (s *Service) restore(ctx context.Context, k kind, j *job, logf guest.Logf) 
 		}
 	}
 	s.finish(ctx, rec, logf)
-	if err != nil && j.old != nil && rec.Digest == "" {
+	if err != nil && j.replaced != nil && rec.Digest == "" {
 		return fmt.Errorf("%w; %s %s was not changed", err, j.Kind.Noun(), j.VMID)
 	}
 	return err
@@ -164,14 +166,14 @@ func (s *Service) write(ctx context.Context, k kind, j *job, rec *record, logf g
 	for _, v := range j.volumes {
 		names = append(names, v.storage)
 	}
-	limit, err := s.Storages.Bandwidth(pveconf.TransferRestore, j.Bandwidth, append(names, j.at.Storage)...)
+	limit, err := s.Storages.Bandwidth(pveconf.TransferRestore, j.Bandwidth, append(names, j.location.Storage)...)
 	if err != nil {
 		return err
 	}
 	if limit > 0 {
 		logf("bandwidth limit: %s/s", units.FormatBytes(limit))
 	}
-	if rec.release, err = s.Storages.Hold(ctx, "restore of guest "+j.VMID.String(), names...); err != nil {
+	if rec.releaseStorages, err = s.Storages.Hold(ctx, "restore of guest "+j.VMID.String(), names...); err != nil {
 		return err
 	}
 	s.keepActive(rec)
@@ -210,10 +212,10 @@ func (s *Service) activate(ctx context.Context, j *job, logf guest.Logf) error {
 	if started {
 		r.State = string(pveconf.HAStarted)
 	}
-	if refused := s.AddHAResource(ctx, r); refused != nil {
+	if addErr := s.AddHAResource(ctx, r); addErr != nil {
 		return errors.Join(err,
 			fmt.Errorf("the guest was restored but is not HA-managed; retry with `sauh ha add %s`: %w",
-				r.SID, refused))
+				r.SID, addErr))
 	}
 	logf("added HA resource %s with the requested state %s", r.SID, r.State)
 	return err

@@ -72,14 +72,14 @@ func verdict(err error) backup.Verification {
 
 // read checks all data of a backup.
 func (s *Service) read(ctx context.Context, id string, src source, logf guest.Logf) (backup.Verification, error) {
-	limit, err := s.Storages.Bandwidth(pveconf.TransferRestore, pveconf.BandwidthRequest{}, src.at.Storage)
+	limit, err := s.Storages.Bandwidth(pveconf.TransferRestore, pveconf.BandwidthRequest{}, src.location.Storage)
 	if err != nil {
 		return backup.Verification{}, err
 	}
 	logf("verifying %s", id)
 	storage.Phase(ctx, model.PhaseVerify)
 	ctx = backup.WithLog(storage.WithBandwidth(ctx, limit), logf)
-	if err := s.Engine.Restore(ctx, src.at, src.name, backup.RestoreRequest{}); err != nil {
+	if err := s.Engine.Restore(ctx, src.location, src.name, backup.RestoreRequest{}); err != nil {
 		return verdict(err), fmt.Errorf("verify %s: %w", id, err)
 	}
 	logf("all data is intact")
@@ -120,7 +120,7 @@ func (s *Service) boot(
 		return backup.Verification{}, err
 	}
 	defer unlock()
-	unreserve, err := s.Quotas.ReserveTemporary(ctx, j.manifest.VMID, j.growth())
+	unreserve, err := s.Quotas.ReserveTemporary(ctx, j.manifest.VMID, j.quotaChange())
 	if err != nil {
 		return backup.Verification{}, err
 	}
@@ -147,10 +147,10 @@ func (s *Service) boot(
 }
 
 func (s *Service) startAndWatch(
-	ctx context.Context, k kind, j *job, rec *record, timeout time.Duration, logf guest.Logf,
+	ctx context.Context, guestKind kind, j *job, rec *record, timeout time.Duration, logf guest.Logf,
 ) (evidence string, err error) {
 	storage.Phase(ctx, model.PhaseBootTest)
-	if err := rec.mark(j.conf); err != nil {
+	if err := rec.markTemporary(j.conf); err != nil {
 		return "", err
 	}
 	if err := s.commitOnce(ctx, j, rec, j.conf.Bytes()); err != nil {
@@ -167,5 +167,5 @@ func (s *Service) startAndWatch(
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	return k.awaitBoot(ctx, p, logf)
+	return guestKind.awaitBoot(ctx, p, logf)
 }

@@ -181,5 +181,5 @@ func removeDevice(conf *pveconf.Guest, key string) error {
 }
 
 func (s vms) fill(ctx context.Context, j *job, _ guest.Logf) error {
-	return s.Engine.Restore(ctx, j.at, j.name, j.images())
+	return s.Engine.Restore(ctx, j.location, j.name, j.images())
 }

@@ -27,7 +27,8 @@ const (
 	busyTimeout = 5 * time.Minute
 	// cleanupTimeout bounds each step that returns a guest to its normal state. What is left is cleaned up later.
 	cleanupTimeout = 10 * time.Second
-	// confirmTimeout is how long a finished backup waits for quorum.
+	// confirmTimeout is how long a finished backup waits for quorum, which it needs to confirm that the guest has not
+	// left this node.
 	confirmTimeout = time.Minute
 )
 
@@ -46,8 +47,8 @@ type guestBackup struct {
 	// target and logFile are the paths of the archive and its log, also before they exist. In a repository, target is
 	// the volume ID once the backup is complete.
 	target, logFile string
-	// stored is the name of the backup once it is complete.
-	stored string
+	// storedName is the name of the backup once it is complete.
+	storedName string
 	// restartErr is why the guest is not running again after a backup in stop mode.
 	restartErr error
 }
@@ -60,14 +61,14 @@ func (r *run) backUpGuest(ctx context.Context, id model.VMID) {
 	}
 	b.logStart()
 	out := r.backUpAndPrune(ctx, id, b.create)
-	if b.stored != "" {
+	if b.storedName != "" {
 		for _, d := range b.conf.BackupOmissions() {
 			out.Omitted = append(out.Omitted, d.String())
 		}
 	}
 	r.outcomes = append(r.outcomes, out)
 	b.logEnd(out)
-	if b.stored == "" {
+	if b.storedName == "" {
 		b.hookOrWarn(ctx, "backup-abort")
 	}
 	b.saveLog(ctx)
@@ -76,16 +77,16 @@ func (r *run) backUpGuest(ctx context.Context, id model.VMID) {
 func (b *guestBackup) create(ctx context.Context) (backup.Result, error) {
 	// the steps below run without the lock, so that HA never waits for a script or for the reader of a stream
 	res, err := b.whileLocked(ctx)
-	if err == nil && b.at.Stream != nil {
-		bounded, cancel := context.WithTimeout(ctx, storage.StallTimeout)
+	if err == nil && b.location.Stream != nil {
+		timeoutCtx, cancel := context.WithTimeout(ctx, storage.StallTimeout)
 		defer cancel()
-		err = b.at.Stream.Finish(bounded, res.Stored)
+		err = b.location.Stream.Finish(timeoutCtx, res.Stored)
 	}
 	if err != nil {
 		return res, errors.Join(err, b.restartErr)
 	}
-	if b.stored = res.Info.Name; b.at.Repository != nil {
-		b.target = b.volume(b.stored)
+	if b.storedName = res.Info.Name; b.location.Repository != nil {
+		b.target = b.volume(b.storedName)
 	} else {
 		b.info("archive file size: %s", vzdump.LogSize(res.Info.Size))
 	}
@@ -93,7 +94,7 @@ func (b *guestBackup) create(ctx context.Context) (backup.Result, error) {
 		b.logf("WARN: the backup is complete, but %v", err)
 	}
 	if b.restartErr != nil {
-		return res, fmt.Errorf("%s is complete, but %w", b.volume(b.stored), b.restartErr)
+		return res, fmt.Errorf("%s is complete, but %w", b.volume(b.storedName), b.restartErr)
 	}
 	return res, nil
 }
@@ -127,31 +128,31 @@ func (b *guestBackup) mode() vzdump.Mode {
 	if !b.running {
 		return vzdump.Stop
 	}
-	return b.o.Mode
+	return b.opts.Mode
 }
 
 // chooseName sets the backup's time, and the paths that follow from it.
 func (b *guestBackup) chooseName(ctx context.Context) error {
-	if b.time = b.nextTime(ctx, b.id); b.at.Stream != nil {
+	if b.time = b.nextTime(ctx, b.id); b.location.Stream != nil {
 		b.target = "-"
 	}
-	if b.at.Dump == "" {
+	if b.location.Dump == "" {
 		return nil
 	}
 	m := backup.Manifest{Type: backup.Type(b.kind.Type()), VMID: b.id, Time: b.time}
-	file, log, err := archive.FileNames(m, b.o.Compression)
-	b.target, b.logFile = filepath.Join(b.at.Dump, file), filepath.Join(b.at.Dump, log)
+	file, log, err := archive.FileNames(m, b.opts.Compression)
+	b.target, b.logFile = filepath.Join(b.location.Dump, file), filepath.Join(b.location.Dump, log)
 	return err
 }
 
 // lock takes the guest's lock so that HA can interrupt the backup, which ends the returned context.
-func (r *run) lock(ctx context.Context, id model.VMID) (held context.Context, unlock func(), err error) {
+func (r *run) lock(ctx context.Context, id model.VMID) (lockCtx context.Context, unlock func(), err error) {
 	timeout := time.After(busyTimeout)
 	for {
-		held, unlock, err = r.Tasks.Locks.TryLockInterruptible(ctx, id, guest.LockBackup)
+		lockCtx, unlock, err = r.Tasks.Locks.TryLockInterruptible(ctx, id, guest.LockBackup)
 		var busy *api.GuestBusyError
-		if !errors.As(err, &busy) || r.o.JobID == "" {
-			return held, unlock, err
+		if !errors.As(err, &busy) || r.opts.JobID == "" {
+			return lockCtx, unlock, err
 		}
 		r.logf("waiting for another operation on the guest: %s", busy.What)
 		select {
@@ -173,6 +174,7 @@ func (b *guestBackup) check(ctx context.Context) (err error) {
 	if _, err := b.Files.Readable(b.id); err != nil {
 		return err
 	}
+	// Unknown fails if this node cannot tell whether the guest is running
 	if err := b.Processes.Unknown(b.id); err != nil {
 		return err
 	}
@@ -182,8 +184,8 @@ func (b *guestBackup) check(ctx context.Context) (err error) {
 	if err := b.Disks.CheckBackup(b.id, b.conf); err != nil {
 		return err
 	}
-	if b.o.Protected && b.o.Storage != "" {
-		return b.Catalog.CheckProtectedLimit(ctx, b.o.Storage, b.id)
+	if b.opts.Protected && b.opts.Storage != "" {
+		return b.Catalog.CheckProtectedLimit(ctx, b.opts.Storage, b.id)
 	}
 	return nil
 }
@@ -195,7 +197,7 @@ func (b *guestBackup) check(ctx context.Context) (err error) {
 // But a repository that finds damage must read everything again, which then needs a new capture. In stop mode that
 // would mean another restart, so a stop-mode backup to a repository does not discard.
 func (b *guestBackup) store(ctx context.Context, captured func()) (backup.Result, error) {
-	res, err := b.attempt(ctx, captured, b.at.Repository == nil || b.o.Mode != vzdump.Stop)
+	res, err := b.attempt(ctx, captured, b.location.Repository == nil || b.opts.Mode != vzdump.Stop)
 	if errors.Is(err, backup.ErrDiscarded) && ctx.Err() == nil {
 		b.logf("capturing the guest again, because the repository has to read it once more")
 		if err := b.chooseName(ctx); err != nil {
@@ -247,11 +249,11 @@ func (b *guestBackup) attempt(ctx context.Context, captured func(), discard bool
 	}
 	slices.SortFunc(request.Disks, func(a, b backup.Disk) int { return strings.Compare(a.Device, b.Device) })
 	if c.Tree != nil {
-		request.Tree = &backup.Tree{Root: c.Tree.Root, Exclude: append(c.Tree.Exclude, b.o.ExcludePaths...)}
+		request.Tree = &backup.Tree{Root: c.Tree.Root, Exclude: append(c.Tree.Exclude, b.opts.ExcludePaths...)}
 	}
 	storage.Phase(ctx, model.PhaseBackup)
 	b.logTarget()
-	res, err = b.Engine.Backup(b.withProgressLog(withConfirm(ctx, c)), b.at, request)
+	res, err = b.Engine.Backup(b.withProgressLog(withConfirm(ctx, c)), b.location, request)
 	if len(res.Incremental) > 0 {
 		b.logf("read only the changes of %s", strings.Join(res.Incremental, ", "))
 	}
@@ -302,15 +304,15 @@ func (b *guestBackup) unlockConfig(ctx context.Context) error {
 
 func (b *guestBackup) captureRequest() capture.Request {
 	r := capture.Request{
-		ID: b.id, Config: b.conf, Fleecing: b.o.Fleecing, Pause: b.o.Mode == vzdump.Suspend, Logf: b.logf,
+		ID: b.id, Config: b.conf, Fleecing: b.opts.Fleecing, Pause: b.opts.Mode == vzdump.Suspend, Logf: b.logf,
 	}
 	container := b.conf.Kind() == model.CT
-	if b.at.Repository == nil {
+	if b.location.Repository == nil {
 		r.Tree = container
 		return r
 	}
-	r.Track = b.o.Storage
-	if container && b.o.CustomExcludes() {
+	r.Track = b.opts.Storage
+	if container && b.opts.CustomExcludes() {
 		b.logf("NOTE: exclude-path has no effect, because a repository stores a container's volumes as images")
 	}
 	return r
@@ -342,6 +344,7 @@ func (b *guestBackup) manifest(ctx context.Context) (backup.Manifest, error) {
 		}
 	}
 	m.Files = map[string][]byte{configFile: vzdump.SavedConfig(b.conf, formats)}
+	// the cluster settings that refer to the guest, which a restore can create again
 	references, err := b.References(b.id)
 	if err != nil {
 		b.logf("WARN: the backup may lack the guest's port forwards, HA settings, pool or jobs: %v", err)

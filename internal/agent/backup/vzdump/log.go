@@ -60,12 +60,12 @@ func (r *run) verbatim(format string, args ...any) {
 func (r *run) info(format string, args ...any) { r.verbatim("INFO: "+format, args...) }
 
 func (r *run) logJobStart() {
-	r.info("starting new backup job: %s", cmp.Or(r.o.Command, "vzdump"))
-	if len(r.o.Elsewhere) > 0 {
-		r.info("skip external VMs: %s", strings.ReplaceAll(strings.Trim(fmt.Sprint(r.o.Elsewhere), "[]"), " ", ", "))
+	r.info("starting new backup job: %s", cmp.Or(r.opts.Command, "vzdump"))
+	if len(r.opts.Elsewhere) > 0 {
+		r.info("skip external VMs: %s", strings.ReplaceAll(strings.Trim(fmt.Sprint(r.opts.Elsewhere), "[]"), " ", ", "))
 	}
 	defaults := r.NodeDefaults()
-	for _, w := range slices.Concat(r.o.Warnings, defaults.Skipped, defaults.Warnings) {
+	for _, w := range slices.Concat(r.opts.Warnings, defaults.Skipped, defaults.Warnings) {
 		r.logf("NOTE: %s", w)
 	}
 }
@@ -107,9 +107,9 @@ func (b *guestBackup) logSettings() {
 
 func (b *guestBackup) logTarget() {
 	switch {
-	case b.at.Stream != nil:
+	case b.location.Stream != nil:
 		b.info("sending archive to stdout")
-	case b.at.Dump != "":
+	case b.location.Dump != "":
 		b.info("creating vzdump archive '%s'", b.target)
 	}
 }
@@ -129,17 +129,17 @@ func (b *guestBackup) logEnd(out vzdump.Outcome) {
 // script gets a temporary file.
 func (b *guestBackup) saveLog(ctx context.Context) {
 	text := b.guestLog.take()
-	if b.at.Dump != "" && b.stored != "" {
-		bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	if b.location.Dump != "" && b.storedName != "" {
+		timeoutCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 		defer cancel()
-		err := b.Engine.Annotate(bounded, b.at, b.stored, backup.Annotation{Log: &text})
+		err := b.Engine.Annotate(timeoutCtx, b.location, b.storedName, backup.Annotation{Log: &text})
 		if err == nil {
 			b.hookOrWarn(ctx, "log-end")
 			return
 		}
 		b.logf("NOTE: the log file beside the archive is incomplete: %v", err)
 	}
-	if b.o.Script == "" || b.kind == "" {
+	if b.opts.Script == "" || b.kind == "" {
 		return
 	}
 	dir, err := os.MkdirTemp("", "vzdump")

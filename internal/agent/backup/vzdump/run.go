@@ -23,9 +23,9 @@ import (
 // run is one vzdump task, which backs up one or more guests.
 type run struct {
 	*Service
-	o        vzdump.Options
+	opts     vzdump.Options
 	task     *task.Task
-	at       backup.Location
+	location backup.Location
 	outcomes []vzdump.Outcome
 	guestLog guestLog
 }
@@ -33,16 +33,16 @@ type run struct {
 // prepare connects to a stream, or checks the storage, before there is a task.
 func (r *run) prepare(ctx context.Context, ids []model.VMID) (err error) {
 	switch {
-	case r.o.Stream != "" && len(ids) != 1:
+	case r.opts.Stream != "" && len(ids) != 1:
 		return model.Invalidf("stdout", "you can only backup a single VM with option --stdout")
-	case r.o.Stream != "":
-		r.at.Stream, err = backup.DialStream(ctx, r.o.Stream)
-	case r.o.Storage == "" || r.o.Empty():
+	case r.opts.Stream != "":
+		r.location.Stream, err = backup.DialStream(ctx, r.opts.Stream)
+	case r.opts.Storage == "" || r.opts.Empty():
 	// a job's failure belongs in a task and a notification, whereas a user wants the error at once
-	case r.o.JobID != "":
-	case r.o.Script != "": // the hook script may make the storage available
+	case r.opts.JobID != "":
+	case r.opts.Script != "": // the hook script may make the storage available
 	default:
-		if _, err = r.Catalog.Locate(ctx, r.o.Storage); errors.Is(err, model.ErrNotFound) {
+		if _, err = r.Catalog.Locate(ctx, r.opts.Storage); errors.Is(err, model.ErrNotFound) {
 			return fmt.Errorf("%w; choose a storage from `sauh storage list` with --storage", err)
 		}
 	}
@@ -50,8 +50,8 @@ func (r *run) prepare(ctx context.Context, ids []model.VMID) (err error) {
 }
 
 func (r *run) closeStream() {
-	if r.at.Stream != nil {
-		r.at.Stream.Close()
+	if r.location.Stream != nil {
+		r.location.Stream.Close()
 	}
 }
 
@@ -69,12 +69,12 @@ func (r *run) execute(ctx context.Context, ids []model.VMID) error {
 // runSerialized waits for the node's previous run, and then runs the job hooks and the backups. It returns the error
 // that aborted the whole run.
 func (r *run) runSerialized(ctx context.Context, ids []model.VMID) error {
-	done, err := r.acquireRunSlot(ctx, r.o, r.task)
+	done, err := r.acquireRunSlot(ctx, r.opts, r.task)
 	if err != nil {
 		return err
 	}
 	defer done()
-	if len(ids) == 0 && !r.o.Cluster {
+	if len(ids) == 0 && !r.opts.Cluster {
 		r.logf("node %s has no guests to back up", r.Node)
 		return nil
 	}
@@ -93,13 +93,13 @@ func (r *run) runSerialized(ctx context.Context, ids []model.VMID) error {
 // backUpEach creates the backups, and adds their results to r.outcomes. It returns only an error that aborts the whole
 // run.
 func (r *run) backUpEach(ctx context.Context, ids []model.VMID) (err error) {
-	if r.o.Storage != "" {
-		release, err := r.Storages.Hold(ctx, "a backup", r.o.Storage)
+	if r.opts.Storage != "" {
+		release, err := r.Storages.Hold(ctx, "a backup", r.opts.Storage)
 		if err != nil {
 			return err
 		}
 		defer release()
-		if r.at, err = r.Catalog.Locate(ctx, r.o.Storage); err != nil {
+		if r.location, err = r.Catalog.Locate(ctx, r.opts.Storage); err != nil {
 			return err
 		}
 	}
@@ -109,7 +109,7 @@ func (r *run) backUpEach(ctx context.Context, ids []model.VMID) (err error) {
 	if err := r.hook(ctx, "job-start"); err != nil {
 		return err
 	}
-	if r.o.Cluster {
+	if r.opts.Cluster {
 		r.outcomes = append(r.outcomes, r.backUpAndPrune(ctx, 0, r.backUpCluster))
 	}
 	for _, id := range ids {
@@ -124,14 +124,14 @@ func (r *run) backUpEach(ctx context.Context, ids []model.VMID) (err error) {
 // withLimits returns a context with the run's bandwidth limit and I/O priority.
 func (r *run) withLimits(ctx context.Context) (context.Context, error) {
 	var requested pveconf.BandwidthRequest
-	if kib := r.o.BandwidthKiB; kib != nil {
+	if kib := r.opts.BandwidthKiB; kib != nil {
 		requested.KiB = cmp.Or(*kib, -1)
 	}
-	limit, err := r.Storages.Bandwidth(pveconf.TransferBackup, requested, r.o.Storage)
+	limit, err := r.Storages.Bandwidth(pveconf.TransferBackup, requested, r.opts.Storage)
 	if limit > 0 {
 		r.logf("bandwidth limit: %s/s", units.FormatBytes(limit))
 	}
-	return worker.WithIOPriority(storage.WithBandwidth(ctx, limit), r.o.IONice), err
+	return worker.WithIOPriority(storage.WithBandwidth(ctx, limit), r.opts.IONice), err
 }
 
 // backUpAndPrune creates one backup, prunes the older ones if it succeeds, and returns its outcome.
@@ -144,8 +144,8 @@ func (r *run) backUpAndPrune(
 	}
 	r.logf("starting the backup of %s", subjectOf(id))
 	res, err := create(ctx)
-	if r.o.Storage != "" {
-		r.Catalog.Changed(r.o.Storage)
+	if r.opts.Storage != "" {
+		r.Catalog.Changed(r.opts.Storage)
 	}
 	if out.Duration = time.Since(began); err == nil {
 		out.Volume, out.Size = r.volume(res.Info.Name), res.Info.Size
@@ -162,16 +162,16 @@ func (r *run) backUpAndPrune(
 // volume returns the volume ID of a backup, or its path if the target is no storage.
 func (r *run) volume(name string) string {
 	switch {
-	case r.at.Stream != nil:
+	case r.location.Stream != nil:
 		return "the archive on standard output"
-	case r.o.Storage == "":
-		return filepath.Join(r.at.Dump, path.Base(name))
+	case r.opts.Storage == "":
+		return filepath.Join(r.location.Dump, path.Base(name))
 	}
-	return r.o.Storage + ":" + name
+	return r.opts.Storage + ":" + name
 }
 
 func (r *run) prune(ctx context.Context, created backup.Info) {
-	if !r.o.Remove || r.at.Stream != nil {
+	if !r.opts.Remove || r.location.Stream != nil {
 		return
 	}
 	if err := r.applyRetention(ctx, created); err != nil {
@@ -180,27 +180,27 @@ func (r *run) prune(ctx context.Context, created backup.Info) {
 }
 
 func (r *run) applyRetention(ctx context.Context, created backup.Info) error {
-	retention, err := vzdump.ParseRetention(r.o.Prune)
-	if r.o.Storage != "" {
-		retention, _, err = r.Catalog.Retention(r.o.Storage, r.o.Prune)
+	retention, err := vzdump.ParseRetention(r.opts.Prune)
+	if r.opts.Storage != "" {
+		retention, _, err = r.Catalog.Retention(r.opts.Storage, r.opts.Prune)
 	}
 	if err != nil {
 		return err
 	}
-	return r.Catalog.PruneAfter(ctx, r.at, retention, created, r.logf)
+	return r.Catalog.PruneAfter(ctx, r.location, retention, created, r.logf)
 }
 
 func (r *run) writeOptions(id model.VMID, name string) backup.WriteOptions {
 	values := vzdump.NotesValues{Cluster: r.Cluster, Node: r.Node, GuestName: name, VMID: id}
 	return backup.WriteOptions{
-		Compression: r.o.Compression, Threads: r.o.Threads, Protected: r.o.Protected,
-		Notes: vzdump.ExpandNotes(r.o.NotesTemplate, values),
+		Compression: r.opts.Compression, Threads: r.opts.Threads, Protected: r.opts.Protected,
+		Notes: vzdump.ExpandNotes(r.opts.NotesTemplate, values),
 	}
 }
 
 // backUpCluster backs up the cluster's configuration.
 func (r *run) backUpCluster(ctx context.Context) (backup.Result, error) {
-	dump, err := r.ClusterDump(ctx, r.at.Repository != nil)
+	dump, err := r.ClusterDump(ctx, r.location.Repository != nil)
 	if err != nil {
 		return backup.Result{}, err
 	}
@@ -209,7 +209,7 @@ func (r *run) backUpCluster(ctx context.Context) (backup.Result, error) {
 		return backup.Result{}, err
 	}
 	storage.Phase(ctx, model.PhaseBackup)
-	return r.Engine.Backup(ctx, r.at, backup.Request{
+	return r.Engine.Backup(ctx, r.location, backup.Request{
 		Type: backup.Cluster, Time: r.nextTime(ctx, 0), Files: map[string][]byte{backup.ClusterDump: dump},
 		Notes: "Configuration of cluster " + r.Cluster, Identity: identity,
 	})

@@ -21,13 +21,13 @@ const (
 
 // script runs the run's hook script with the arguments and the environment that vzdump passes.
 func (r *run) script(ctx context.Context, env []string, phase string, args ...string) error {
-	if r.o.Script == "" {
+	if r.opts.Script == "" {
 		return nil
 	}
-	argv := slices.Concat([]string{"env", "DUMPDIR=" + r.at.Dump, "STOREID=" + r.o.Storage}, env,
-		[]string{"/bin/sh", "-c", `exec "$0" "$@"`, r.o.Script, phase}, args)
+	argv := slices.Concat([]string{"env", "DUMPDIR=" + r.location.Dump, "STOREID=" + r.opts.Storage}, env,
+		[]string{"/bin/sh", "-c", `exec "$0" "$@"`, r.opts.Script, phase}, args)
 	if err := sys.Lines(ctx, func(line string) { r.logf("%s: %s", phase, line) }, argv...); err != nil {
-		return fmt.Errorf("hook script %s failed in phase %s: %w", r.o.Script, phase, err)
+		return fmt.Errorf("hook script %s failed in phase %s: %w", r.opts.Script, phase, err)
 	}
 	return nil
 }
@@ -44,21 +44,23 @@ func (b *guestBackup) hook(ctx context.Context, phase string) error {
 	return b.script(ctx, env, phase, string(b.mode()), b.id.String())
 }
 
-func (r *run) hookOrWarn(ctx context.Context, phase string) { r.orWarn(ctx, r.hook, phase) }
+func (r *run) hookOrWarn(ctx context.Context, phase string) { r.runHookOrWarn(ctx, r.hook, phase) }
 
-func (b *guestBackup) hookOrWarn(ctx context.Context, phase string) { b.orWarn(ctx, b.hook, phase) }
+func (b *guestBackup) hookOrWarn(ctx context.Context, phase string) {
+	b.runHookOrWarn(ctx, b.hook, phase)
+}
 
-// orWarn runs a hook phase even if ctx is cancelled, and only logs a warning if it fails.
-func (r *run) orWarn(ctx context.Context, hook func(context.Context, string) error, phase string) {
-	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), warnHookTimeout)
+// runHookOrWarn runs a hook phase even if ctx is cancelled, and only logs a warning if it fails.
+func (r *run) runHookOrWarn(ctx context.Context, hook func(context.Context, string) error, phase string) {
+	hookCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), warnHookTimeout)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() {
 		if _, byHA := errors.AsType[*guest.InterruptedError](context.Cause(ctx)); byHA {
-			wait.Sleep(bounded, interruptedHookTimeout)
+			wait.Sleep(hookCtx, interruptedHookTimeout)
 			cancel()
 		}
 	})()
-	if err := hook(bounded, phase); err != nil {
+	if err := hook(hookCtx, phase); err != nil {
 		r.logf("WARN: %v", err)
 	}
 }

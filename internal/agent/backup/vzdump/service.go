@@ -50,9 +50,11 @@ type Deps struct {
 	Disks     *disks.Service
 	Engine    backup.Engine
 	Capturers map[model.GuestKind]capture.Capturer
-	Arbiters  *arbiter.Guests
-	HAStatus  func(model.VMID) HAStatus
-	// References returns the file backup.References of a guest, or nil. With an error, the file may be incomplete.
+	// Arbiters coordinates a backup with the replication of the same disks.
+	Arbiters *arbiter.Guests
+	HAStatus func(model.VMID) HAStatus
+	// References returns the file named backup.References, or nil. It holds the cluster settings that refer to a guest,
+	// such as its HA resource. With an error, the file may be incomplete.
 	References func(model.VMID) ([]byte, error)
 	// ClusterDump returns a dump of the cluster's configuration. encrypted says whether the target is encrypted, and so
 	// may receive secrets.
@@ -81,15 +83,15 @@ type Service struct {
 	mu      sync.Mutex
 	current string // the UPID of the run that holds runSlot; guarded by mu
 
-	// times has the time of each guest's latest backup. Only the run that holds runSlot uses it.
-	times map[model.VMID]time.Time
+	// lastBackupTimes has the time of each guest's latest backup. Only the run that holds runSlot uses it.
+	lastBackupTimes map[model.VMID]time.Time
 }
 
 var _ api.BackupRuns = (*Service)(nil)
 
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
-	return &Service{Deps: d, runSlot: make(chan struct{}, 1), times: map[model.VMID]time.Time{}}
+	return &Service{Deps: d, runSlot: make(chan struct{}, 1), lastBackupTimes: map[model.VMID]time.Time{}}
 }
 
 // SelectBackups implements api.BackupRuns.
@@ -139,7 +141,7 @@ func (s *Service) Run(ctx context.Context, o vzdump.Options) (upid string, err e
 			return "", err
 		}
 	}
-	r := &run{Service: s, o: o, at: backup.Location{Dump: o.DumpDir}}
+	r := &run{Service: s, opts: o, location: backup.Location{Dump: o.DumpDir}}
 	if err := r.prepare(ctx, ids); err != nil {
 		return "", err
 	}
@@ -208,11 +210,11 @@ func (s *Service) setCurrent(upid string) {
 // nextTime returns the time of a new backup. Backup names have a resolution of one second, so it waits for the next
 // second if the guest already has a backup in this one.
 func (s *Service) nextTime(ctx context.Context, id model.VMID) time.Time {
-	if time.Now().Truncate(time.Second).Equal(s.times[id]) {
-		wait.Sleep(ctx, time.Until(s.times[id].Add(time.Second)))
+	if time.Now().Truncate(time.Second).Equal(s.lastBackupTimes[id]) {
+		wait.Sleep(ctx, time.Until(s.lastBackupTimes[id].Add(time.Second)))
 	}
-	s.times[id] = time.Now().Truncate(time.Second)
-	return s.times[id]
+	s.lastBackupTimes[id] = time.Now().Truncate(time.Second)
+	return s.lastBackupTimes[id]
 }
 
 // causeOf returns why ctx has ended, or nil.

@@ -22,7 +22,7 @@ func noop() {}
 // complete.
 func (b *guestBackup) storeInMode(ctx context.Context) (backup.Result, error) {
 	p := b.Processes.Get(b.id)
-	if p == nil || b.o.Mode != vzdump.Stop {
+	if p == nil || b.opts.Mode != vzdump.Stop {
 		return b.store(ctx, noop)
 	}
 	if err := b.checkRestartable(ctx, p); err != nil {
@@ -38,8 +38,8 @@ func (b *guestBackup) storeInMode(ctx context.Context) (backup.Result, error) {
 			b.clearRestart(b.id)
 		}
 	}()
-	restarted := b.hideFromHA(ctx)
-	defer restarted()
+	unhideFromHA := b.hideFromHA(ctx)
+	defer unhideFromHA()
 	if err := b.shutDown(ctx, p); err != nil {
 		return backup.Result{}, err
 	}
@@ -48,7 +48,7 @@ func (b *guestBackup) storeInMode(ctx context.Context) (backup.Result, error) {
 		return b.store(ctx, noop)
 	}
 	b.restart(ctx, true)
-	restarted()
+	unhideFromHA()
 	resume := sync.OnceFunc(func() { b.resume(ctx) })
 	defer resume()
 	return b.store(ctx, resume)
@@ -87,8 +87,8 @@ func (b *guestBackup) hideFromHA(ctx context.Context) (done func()) {
 
 // leftToHA reports whether the backup was interrupted, and HA decides whether and where the guest starts.
 func (b *guestBackup) leftToHA(ctx context.Context) bool {
-	var by *guest.InterruptedError
-	return errors.As(context.Cause(ctx), &by) && b.HAStatus(b.id).Managed
+	var interrupted *guest.InterruptedError
+	return errors.As(context.Cause(ctx), &interrupted) && b.HAStatus(b.id).Managed
 }
 
 // cancelGrace is how long a cancelled backup still waits for the shutdown that it has requested. It is shorter than the
@@ -98,9 +98,9 @@ const cancelGrace = 20 * time.Second
 // shutDown shuts the guest down. If the backup is cancelled, it waits for cancelGrace more, so that a guest that is
 // already shutting down can be started again.
 func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
-	waiting, cancel := context.WithCancel(b.task.Stopping())
+	shutdownCtx, cancel := context.WithCancel(b.task.Stopping())
 	defer cancel()
-	b.logf("shutting down the guest, which may take up to %s (stopwait)", b.o.StopWait)
+	b.logf("shutting down the guest, which may take up to %s (stopwait)", b.opts.StopWait)
 	b.Hooks.PreStop(ctx, b.id, b.logf)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -108,11 +108,11 @@ func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
 	defer context.AfterFunc(ctx, func() {
 		if !b.leftToHA(ctx) {
 			b.logf("waiting up to %s for the shutdown, to start the guest again", cancelGrace)
-			wait.Sleep(waiting, cancelGrace)
+			wait.Sleep(shutdownCtx, cancelGrace)
 		}
 		cancel()
 	})()
-	if err := p.Shutdown(waiting, b.o.StopWait); err != nil {
+	if err := p.Shutdown(shutdownCtx, b.opts.StopWait); err != nil {
 		b.logf("WARN: if the guest still shuts down, start it with `%s start %s`", b.conf.Kind().Command(), b.id)
 		return fmt.Errorf("%w; use the mode snapshot, or raise stopwait", err)
 	}

@@ -21,8 +21,8 @@ import (
 // port is the host side of a NIC: its tap or veth device.
 type port struct {
 	name, key string
-	// bridge is the configured one, and next the one after pending changes. Either may be "".
-	bridge, next string
+	// bridge is the configured one, and pendingBridge the one after pending changes. Either may be "".
+	bridge, pendingBridge string
 }
 
 func portsOf(id model.VMID, now, next *pveconf.Guest) (out []port) {
@@ -31,18 +31,18 @@ func portsOf(id model.VMID, now, next *pveconf.Guest) (out []port) {
 		name = netconf.VethName
 	}
 	find := func(key string) *port {
-		at := slices.IndexFunc(out, func(p port) bool { return p.key == key })
-		if at < 0 {
+		i := slices.IndexFunc(out, func(p port) bool { return p.key == key })
+		if i < 0 {
 			_, index, _ := pveconf.SplitIndex(key)
-			at, out = len(out), append(out, port{name: name(id, index), key: key})
+			i, out = len(out), append(out, port{name: name(id, index), key: key})
 		}
-		return &out[at]
+		return &out[i]
 	}
 	for _, n := range now.Nets() {
 		find(n.Key).bridge = n.Bridge
 	}
 	for _, n := range next.Nets() {
-		find(n.Key).next = n.Bridge
+		find(n.Key).pendingBridge = n.Bridge
 	}
 	return out
 }
@@ -83,13 +83,13 @@ func (s *Service) bind(ctx context.Context, id model.VMID) error {
 
 // bridgeOf returns the bridge that a port is on, or is about to join.
 func (s *Service) bridgeOf(id model.VMID, p port) string {
-	if p.next == "" || p.next == p.bridge {
+	if p.pendingBridge == "" || p.pendingBridge == p.bridge {
 		return p.bridge
 	}
 	if _, connecting := s.connecting.Load(nicRef{id, p.key}); connecting ||
 		p.bridge == "" && s.BridgeOf(p.name) == "" ||
-		s.BridgeOf(p.name) == p.next {
-		return p.next
+		s.BridgeOf(p.name) == p.pendingBridge {
+		return p.pendingBridge
 	}
 	return p.bridge
 }
@@ -123,6 +123,7 @@ func (s *Service) bindings(v view) (out []vnet.Binding) {
 	}
 	for _, id := range slices.Sorted(maps.Keys(v.guests)) {
 		g := v.guests[id]
+		// a key under IntentPrefix is the record of a migration in progress
 		if _, migrating := v.Get(model.IntentPrefix + id.String()); len(g.nics) == 0 ||
 			g.node != s.Node && !migrating && !s.Running(id) {
 			continue

@@ -21,7 +21,7 @@ func (s *Service) CheckEdit(id model.VMID, next *pveconf.Guest) error {
 	old, c := v.guests[id], changes{snap: v.Snapshot}
 	g := guest{id: id, nics: nicsOf(v.applied, merged)}
 	for _, l := range v.leases {
-		if l.VMID == id && !g.uses(l) {
+		if l.VMID == id && !g.usesLease(l) {
 			release(l, &c)
 		}
 	}

@@ -38,23 +38,23 @@ func (s *Service) AddForward(ctx context.Context, requested sdn.Forward) (f sdn.
 			return err
 		}
 		g := v.guests[f.VMID]
-		at := slices.IndexFunc(g.nics, func(nic sdn.NIC) bool { return f.Network == "" || nic.Network == f.Network })
-		if at < 0 {
+		i := slices.IndexFunc(g.nics, func(nic sdn.NIC) bool { return f.Network == "" || nic.Network == f.Network })
+		if i < 0 {
 			return model.Invalidf("network", "guest %s has no NIC in %s; create a network with `sauh net create`, and "+
 				"use it as the NIC's bridge", f.VMID, cmp.Or(f.Network, "a network")+" whose gateway is the cluster")
 		}
-		f.Network, f.NIC = g.nics[at].Network, g.nics[at].Key
-		others := slices.DeleteFunc(s.Forwards(), func(o sdn.Forward) bool { return o.VMID != f.VMID })
-		for _, old := range others {
+		f.Network, f.NIC = g.nics[i].Network, g.nics[i].Key
+		guestForwards := slices.DeleteFunc(s.Forwards(), func(o sdn.Forward) bool { return o.VMID != f.VMID })
+		for _, old := range guestForwards {
 			same := f
 			if same.Port, same.NIC = cmp.Or(f.Port, old.Port), old.NIC; same == old {
 				f = old
 				return nil
 			}
 		}
-		if len(others) >= maxForwards {
+		if len(guestForwards) >= maxForwards {
 			return model.Invalidf("vmid", "guest %s has %d forwards, which is the limit; remove one",
-				f.VMID, len(others))
+				f.VMID, len(guestForwards))
 		}
 		if err := pickPort(v, c, &f); err != nil {
 			return err

@@ -23,12 +23,12 @@ func (s *Service) Leases() []sdn.Lease { return s.view().leases }
 func (s *Service) AddressesOf(id model.VMID) []sdn.Lease { return s.view().addressesOf(id) }
 
 func (v view) errTaken(key string) error {
-	at := slices.IndexFunc(v.leases, func(l sdn.Lease) bool { return l.Key() == key })
-	if at < 0 {
+	i := slices.IndexFunc(v.leases, func(l sdn.Lease) bool { return l.Key() == key })
+	if i < 0 {
 		return model.Errorf(model.ErrExists, "address %s is taken; use another one",
 			strings.TrimPrefix(key, sdn.LeasePrefix))
 	}
-	l, owner := v.leases[at], "reserved"
+	l, owner := v.leases[i], "reserved"
 	if l.VMID != 0 {
 		owner = "leased to another guest" // the guest is not named, because it may be another user's
 	} else if l.Node != "" {
@@ -38,26 +38,27 @@ func (v view) errTaken(key string) error {
 		l.Address, l.Network, owner)
 }
 
-func (g guest) uses(l sdn.Lease) bool {
+func (g guest) usesLease(l sdn.Lease) bool {
 	return slices.ContainsFunc(g.nics, func(nic sdn.NIC) bool { return nic.Network == l.Network && nic.MAC == l.MAC })
 }
 
 // leaseFor brings the address leases and port forwards of a guest of this node in line with its NICs. A NIC that cannot
 // get an address does not keep the others from getting theirs.
 func (s *Service) leaseFor(ctx context.Context, id model.VMID) error {
-	var refused error
+	var leaseErr error
 	err := s.change(ctx, "lease an address", func(v view, c *changes) error {
 		if g := v.guests[id]; g.node == s.Node {
-			refused = s.planLeases(v, g, c)
+			leaseErr = s.planLeases(v, g, c)
 		}
 		return nil
 	})
-	return errors.Join(err, refused)
+	return errors.Join(err, leaseErr)
 }
 
-func (s *Service) planLeases(v view, g guest, c *changes) (refused error) {
+func (s *Service) planLeases(v view, g guest, c *changes) (leaseErr error) {
 	for _, l := range v.leases {
-		if l.VMID == g.id && !g.unstable && !g.uses(l) {
+		// An unstable guest, whose configuration is unreadable or locked, keeps its leases.
+		if l.VMID == g.id && !g.unstable && !g.usesLease(l) {
 			release(l, c)
 		}
 	}
@@ -66,14 +67,14 @@ func (s *Service) planLeases(v view, g guest, c *changes) (refused error) {
 			continue // cloud-init changes an address only at the next boot
 		}
 		if err := v.planLease(g, nic, c); err != nil && !nic.Down {
-			refused = errors.Join(refused, fmt.Errorf("guest %s: %s: %w", g.id, nic.Key, err))
+			leaseErr = errors.Join(leaseErr, fmt.Errorf("guest %s: %s: %w", g.id, nic.Key, err))
 		}
 	}
 	v.planForwards(g, c)
 	if len(c.Then) > 0 {
 		c.compare(sdn.AppliedKey, g.key)
 	}
-	return refused
+	return leaseErr
 }
 
 // release ends a guest's use of a lease. A manual lease (a reservation) is kept.
@@ -110,13 +111,13 @@ func (v view) planLease(g guest, nic sdn.NIC, c *changes) error {
 	if err := v.checkMAC(g, nic); err != nil {
 		return err
 	}
-	old, has := v.leaseOf(nic)
+	old, hasLease := v.leaseOf(nic)
 	switch {
-	case has && old.VMID == 0 && nic.Fits(n, old):
+	case hasLease && old.VMID == 0 && nic.Fits(n, old):
 		old.VMID = g.id
 		c.put(old.Key(), old)
 		return nil
-	case has && nic.Fits(n, old):
+	case hasLease && nic.Fits(n, old):
 		return nil
 	}
 	next := sdn.Lease{Network: n.Name, Address: nic.Static, MAC: nic.MAC, VMID: g.id}
@@ -141,7 +142,7 @@ func (v view) planLease(g guest, nic sdn.NIC, c *changes) error {
 				"network %s has no free address; remove guests from it, or use another network", n.Name)
 		}
 	}
-	if has {
+	if hasLease {
 		c.delete(old.Key())
 	}
 	if next.Address.IsValid() {
@@ -161,21 +162,21 @@ func (s *Service) reconcileLeases(ctx context.Context) error {
 		return nil
 	}
 	err := s.change(ctx, "release addresses", func(v view, c *changes) error {
-		v.sweep(c)
+		v.deleteStaleRecords(c)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	var exhausted error
+	var noAddressErr error
 	err = s.change(ctx, "lease the node's addresses", func(v view, c *changes) error {
-		exhausted = s.planNodeLeases(v, c)
+		noAddressErr = s.planNodeLeases(v, c)
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	errs := []error{exhausted}
+	errs := []error{noAddressErr}
 	for _, id := range slices.Sorted(maps.Keys(v.guests)) {
 		if g := v.guests[id]; g.node == s.Node && !g.unstable {
 			c := changes{snap: v.Snapshot}
@@ -192,9 +193,9 @@ func (s *Service) reconcileLeases(ctx context.Context) error {
 }
 
 // planNodeLeases leases this node an address in each routed subnet of its VXLAN networks.
-func (s *Service) planNodeLeases(v view, c *changes) (exhausted error) {
+func (s *Service) planNodeLeases(v view, c *changes) (noAddressErr error) {
 	for _, n := range v.applied.Networks {
-		if n.Type != sdn.VXLAN || !v.has(n, s.Node) {
+		if n.Type != sdn.VXLAN || !v.hostsNetwork(n, s.Node) {
 			continue
 		}
 		for _, subnet := range n.Routed() {
@@ -206,7 +207,7 @@ func (s *Service) planNodeLeases(v view, c *changes) (exhausted error) {
 			}
 			address, ok := subnet.PickLast(c.leased(n.Name))
 			if !ok {
-				exhausted = fmt.Errorf(
+				noAddressErr = fmt.Errorf(
 					"subnet %s has no free address for this node, which forwards ports only to its own guests",
 					subnet.Prefix,
 				)
@@ -216,24 +217,24 @@ func (s *Service) planNodeLeases(v view, c *changes) (exhausted error) {
 			c.compare(sdn.AppliedKey)
 			c.put(l.Key(), l)
 			if len(c.Then) >= maxBatch {
-				return exhausted
+				return noAddressErr
 			}
 		}
 	}
-	return exhausted
+	return noAddressErr
 }
 
-// has reports whether node is a cluster member on which the network is configured.
-func (v view) has(n sdn.Network, node string) bool {
+// hostsNetwork reports whether node is a cluster member that can run guests, and on which the network is configured.
+func (v view) hostsNetwork(n sdn.Network, node string) bool {
 	return n.On(node) && slices.ContainsFunc(v.nodes, func(m model.Node) bool { return m.Name == node && !m.Witness })
 }
 
 // maxBatch keeps a transaction within the store's limit on operations. Committing one batch triggers the next round.
 const maxBatch = 200
 
-// sweep deletes the leases, forwards and statuses of networks, guests and nodes that no longer exist.
-func (v view) sweep(c *changes) {
-	gone := func(id model.VMID) bool {
+// deleteStaleRecords deletes the leases, forwards and statuses of networks, guests and nodes that no longer exist.
+func (v view) deleteStaleRecords(c *changes) {
+	guestDeleted := func(id model.VMID) bool {
 		if _, exists := v.guests[id]; exists || c.exists(model.VMIDPrefix+id.String()) {
 			return false
 		}
@@ -247,14 +248,14 @@ func (v view) sweep(c *changes) {
 		case len(c.Then) >= maxBatch:
 			return
 		case !ok, n.CheckAddress(l.Address) != nil,
-			l.Node != "" && (!v.has(n, l.Node) || n.Type != sdn.VXLAN || len(n.Routed()) == 0):
+			l.Node != "" && (!v.hostsNetwork(n, l.Node) || n.Type != sdn.VXLAN || len(n.Routed()) == 0):
 			c.delete(l.Key())
-		case l.VMID != 0 && gone(l.VMID):
+		case l.VMID != 0 && guestDeleted(l.VMID):
 			release(l, c)
 		}
 	}
 	for _, f := range v.forwards {
-		if _, ok := v.applied.Network(f.Network); len(c.Then) < maxBatch && (!ok || gone(f.VMID)) {
+		if _, ok := v.applied.Network(f.Network); len(c.Then) < maxBatch && (!ok || guestDeleted(f.VMID)) {
 			c.delete(f.Key())
 		}
 	}

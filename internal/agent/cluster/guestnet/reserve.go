@@ -52,12 +52,12 @@ func (s *Service) Reserve(ctx context.Context, l sdn.Lease) error {
 // and model.ErrBusy for an automatic lease that is in use.
 func (s *Service) Release(ctx context.Context, network string, address netip.Addr) error {
 	return s.changeForUser(ctx, "release "+address.String(), func(v view, c *changes) error {
-		at := slices.IndexFunc(v.leases, func(l sdn.Lease) bool { return l.Network == network && l.Address == address })
-		if at < 0 {
+		i := slices.IndexFunc(v.leases, func(l sdn.Lease) bool { return l.Network == network && l.Address == address })
+		if i < 0 {
 			return model.Errorf(model.ErrNotFound, "%s is not leased in network %s; see `sauh net show %[2]s`",
 				address, network)
 		}
-		switch l := v.leases[at]; {
+		switch l := v.leases[i]; {
 		case !s.inUse(v, l):
 			c.delete(l.Key())
 		case l.Manual:
@@ -74,7 +74,7 @@ func (s *Service) Release(ctx context.Context, network string, address netip.Add
 // request.
 func (s *Service) inUse(v view, l sdn.Lease) bool {
 	g := v.guests[l.VMID]
-	return l.Node != "" || g.uses(l) && (g.node != s.Node || s.Running(g.id))
+	return l.Node != "" || g.usesLease(l) && (g.node != s.Node || s.Running(g.id))
 }
 
 func errInUse(l sdn.Lease) error {

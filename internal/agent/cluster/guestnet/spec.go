@@ -15,7 +15,7 @@ import (
 func (s *Service) specOf(v view) vnet.Spec {
 	spec := vnet.Spec{Node: s.Node}
 	for _, n := range v.applied.Networks {
-		if v.has(n, s.Node) {
+		if v.hostsNetwork(n, s.Node) {
 			spec.Networks = append(spec.Networks, s.networkOf(v, n))
 		}
 		for _, subnet := range n.Subnets {
@@ -40,7 +40,7 @@ func (s *Service) specOf(v view) vnet.Spec {
 	spec.Private = append(spec.Private, serviceNetworks(v.Snapshot)...)
 	for _, f := range v.forwards {
 		n, ok := v.applied.Network(f.Network)
-		if !ok || !v.has(n, s.Node) || n.Type == sdn.Simple && v.guests[f.VMID].node != s.Node {
+		if !ok || !v.hostsNetwork(n, s.Node) || n.Type == sdn.Simple && v.guests[f.VMID].node != s.Node {
 			continue
 		}
 		leases := v.addressesOf(f.VMID)
@@ -55,7 +55,7 @@ func (s *Service) networkOf(v view, n sdn.Network) vnet.Network {
 	out := vnet.Network{Network: n, Endpoints: n.Peers, Senders: n.Peers}
 	if n.Type == sdn.VXLAN && len(n.Peers) == 0 {
 		for _, node := range v.nodes {
-			if v.has(n, node.Name) {
+			if v.hostsNetwork(n, node.Name) {
 				out.Endpoints = append(out.Endpoints, parseAll(node.Mgmt)...)
 				out.Senders = append(out.Senders, parseAll(node.AllAddresses()...)...)
 			}

@@ -42,9 +42,9 @@ func (k *Checker) read(s storecache.Snapshot, key string, text []byte) cluster {
 	if len(c.managed) == 0 {
 		return c
 	}
-	var places []rules.Node
+	var topology []rules.Node
 	for _, n := range (state.Roster{Cache: k.Cache}).Hosts() {
-		places = append(places, rules.Node{Name: n.Name, Rack: n.Rack, Site: n.Site})
+		topology = append(topology, rules.Node{Name: n.Name, Rack: n.Rack, Site: n.Site})
 		if !n.Lost {
 			c.nodes = append(c.nodes, n.Name)
 		}
@@ -55,7 +55,7 @@ func (k *Checker) read(s storecache.Snapshot, key string, text []byte) cluster {
 	if groups := f.parse(state.HAGroupsKey, pveconf.ParseHAGroups); len(groups) > 0 {
 		all, _ = pveconf.GroupsToRules(groups, all, resources)
 	}
-	c.rules = rules.Compile(all, places)
+	c.rules = rules.Compile(all, topology)
 	return c
 }
 
@@ -98,8 +98,8 @@ func (c cluster) obstacle(g state.Guest, conf *pveconf.Guest) *obstacle {
 	return &o
 }
 
-// standby names a node that could recover a guest, for messages.
-func (c cluster) standby(g state.Guest) string {
+// exampleRecoveryNode names a node that could recover a guest, for messages.
+func (c cluster) exampleRecoveryNode(g state.Guest) string {
 	nodes, _ := c.candidates(g, g.Config)
 	return "node " + strings.Join(nodes[:min(len(nodes), 1)], "")
 }
@@ -108,28 +108,28 @@ func (c cluster) standby(g state.Guest) string {
 const maxReasons = 3
 
 // candidates returns the nodes that could recover a guest, or the obstacle if there are none.
-func (c cluster) candidates(g state.Guest, conf *pveconf.Guest) (nodes []string, all obstacle) {
+func (c cluster) candidates(g state.Guest, conf *pveconf.Guest) (nodes []string, combined obstacle) {
 	if why := conf.HostAccess(); why != "" {
 		return nil, obstacle{why: why}
 	}
-	others, all := c.withDisks(g, conf)
+	others, combined := c.nodesWithDisks(g, conf)
 	var reasons []string
 	for _, node := range others {
 		if o := c.obstacleOn(node, g, conf); o == nil {
 			nodes = append(nodes, node)
 		} else if len(reasons) < maxReasons {
 			reasons = append(reasons, o.why)
-			all = obstacle{strings.Join(reasons, ", and "), o.remedy}
+			combined = obstacle{strings.Join(reasons, ", and "), o.remedy}
 		}
 	}
-	return nodes, all
+	return nodes, combined
 }
 
-// withDisks returns the other nodes that have the guest's local disks as replicas, or the obstacle if there are none. A
-// guest without local disks can use every other node.
-func (c cluster) withDisks(g state.Guest, conf *pveconf.Guest) (nodes []string, o obstacle) {
-	var own []pveconf.Disk
-	var local, on string
+// nodesWithDisks returns the other nodes that have the guest's local disks as replicas, or the obstacle if there are
+// none. A guest without local disks can use every other node.
+func (c cluster) nodesWithDisks(g state.Guest, conf *pveconf.Guest) (nodes []string, o obstacle) {
+	var replicatedDisks []pveconf.Disk
+	var whyLocal, localStorage string
 	for _, d := range slices.DeleteFunc(state.RequiredDisks(conf.Disks(), c.storages), state.IsCD) {
 		_, why := state.VolumesOf([]pveconf.Disk{d}, c.storages)
 		switch {
@@ -139,26 +139,27 @@ func (c cluster) withDisks(g state.Guest, conf *pveconf.Guest) (nodes []string, 
 		case d.NoReplicate:
 			return nil, obstacle{why + ", and has replicate=0", "omit that option or use a shared storage"}
 		default:
-			own = append(own, d)
+			replicatedDisks = append(replicatedDisks, d)
 		}
-		local = why
-		on, _ = state.VolumeStorage(d.Volume)
+		whyLocal = why
+		localStorage, _ = state.VolumeStorage(d.Volume)
 	}
 	others := slices.DeleteFunc(slices.Clone(c.nodes), func(node string) bool { return node == g.Node })
-	if local == "" {
+	if whyLocal == "" {
 		return others, obstacle{why: "the cluster has no other node"}
 	}
-	o = obstacle{local, "use a shared storage"}
-	if len(own) == 0 {
+	o = obstacle{whyLocal, "use a shared storage"}
+	if len(replicatedDisks) == 0 {
 		return nil, o
 	}
 	o.why += ", and no job replicates it for HA"
 	hasJob := slices.ContainsFunc(c.jobs, func(job pveconf.Replication) bool { return job.Guest == g.ID })
-	if !hasJob && slices.ContainsFunc(others, func(node string) bool { return c.hasStorage(node, on) }) {
-		o.remedy += fmt.Sprintf(", replicate the guest first with `sauh replication add %s --move-to %s`", g.ID, on)
+	if !hasJob && slices.ContainsFunc(others, func(node string) bool { return c.hasStorage(node, localStorage) }) {
+		o.remedy += fmt.Sprintf(", replicate the guest first with `sauh replication add %s --move-to %s`",
+			g.ID, localStorage)
 	}
 	for _, job := range c.jobs {
-		if job.Guest != g.ID || !slices.Contains(others, job.Target) || !c.allowsFailover(job, g, own) {
+		if job.Guest != g.ID || !slices.Contains(others, job.Target) || !c.allowsFailover(job, g, replicatedDisks) {
 			continue
 		}
 		if err := c.replicable(job, conf); err != nil {
@@ -171,7 +172,7 @@ func (c cluster) withDisks(g state.Guest, conf *pveconf.Guest) (nodes []string, 
 }
 
 // allowsFailover reports whether HA would automatically fail a guest over to the replicas of a job.
-func (c cluster) allowsFailover(job pveconf.Replication, g state.Guest, own []pveconf.Disk) bool {
+func (c cluster) allowsFailover(job pveconf.Replication, g state.Guest, replicatedDisks []pveconf.Disk) bool {
 	if job.Disable || job.Remove != "" || !job.Synchronous && !job.AcceptsLoss() {
 		return false
 	}
@@ -181,7 +182,7 @@ func (c cluster) allowsFailover(job pveconf.Replication, g state.Guest, own []pv
 	// A record that cannot be decoded counts as a job that has never synced.
 	last, _ := storecache.Get[model.ReplicationState](c.snap, model.ReplicationPrefix+job.ID)
 	target, _ := storecache.Get[model.Live](c.snap, model.LivePrefix+job.Target)
-	return !target.Value.Fenced && snapsync.Unusable(job, last.Value, g.Node, own) == ""
+	return !target.Value.Fenced && snapsync.Unusable(job, last.Value, g.Node, replicatedDisks) == ""
 }
 
 // obstacleOn returns why a node that has the guest's local disks could not recover it, or nil if it could.

@@ -91,7 +91,7 @@ func (k *Checker) CheckNetworks(next sdn.Applied) error {
 }
 
 // CheckBridges checks that a node can do without some bridges, and without the VLAN zones that they carry.
-func (k *Checker) CheckBridges(on string, removed []string) error {
+func (k *Checker) CheckBridges(changedNode string, removed []string) error {
 	if len(removed) == 0 {
 		return nil
 	}
@@ -99,7 +99,7 @@ func (k *Checker) CheckBridges(on string, removed []string) error {
 		if vnet, isVNet := applied.Network(bridge); isVNet {
 			bridge = vnet.Bridge
 		}
-		if node == on && slices.Contains(removed, bridge) {
+		if node == changedNode && slices.Contains(removed, bridge) {
 			return fmt.Sprintf("%s would have no bridge %s", node, bridge)
 		}
 		return fault
@@ -113,7 +113,8 @@ func (k *Checker) checkNetwork(object string, next func(applied sdn.Applied, nod
 		after := before
 		after.network = func(node, bridge, fault string) string { return next(applied.Value, node, bridge, fault) }
 		return compare(before, after, nil, func(g state.Guest) string {
-			return "keep the " + object + " on " + before.standby(g) + ", connect the guest to another network"
+			return "keep the " + object + " on " + before.exampleRecoveryNode(g) +
+				", connect the guest to another network"
 		})
 	})
 }
@@ -167,7 +168,7 @@ func fileRemedy(key string, g state.Guest, before cluster) string {
 		return "keep an enabled job that is synchronous or accepts some loss, or first move its disks to a shared " +
 			"storage with `" + g.Kind().Command() + " disk move`"
 	case state.StorageCfgKey:
-		return "keep the storage available on " + before.standby(g)
+		return "keep the storage available on " + before.exampleRecoveryNode(g)
 	}
-	return "add " + before.standby(g) + " to the rule"
+	return "add " + before.exampleRecoveryNode(g) + " to the rule"
 }

@@ -61,20 +61,20 @@ func knownAddresses(n model.Node) sdn.Interface {
 
 // environmentIn returns the cluster state that SDN changes are validated against, without the nodes' interfaces.
 func (s *Service) environmentIn(snap storecache.Snapshot) sdn.Environment {
-	w := sdn.Environment{
+	env := sdn.Environment{
 		Leases:   storecache.Values[sdn.Lease](snap, sdn.LeasePrefix),
 		Forwards: storecache.Values[sdn.Forward](snap, sdn.ForwardPrefix),
 	}
 	for _, n := range (state.Roster{Cache: s.Cache}).Hosts() {
-		w.Hosts = append(w.Hosts, n.Name)
+		env.Hosts = append(env.Hosts, n.Name)
 	}
 	for _, g := range state.GuestsIn(snap) {
-		w.NICs = append(w.NICs, attachments(g, g.Config)...)
+		env.NICs = append(env.NICs, attachments(g, g.Config)...)
 		if pending, err := g.Config.Pending(); err == nil && pending.Set != nil {
-			w.NICs = append(w.NICs, attachments(g, pending.Set)...)
+			env.NICs = append(env.NICs, attachments(g, pending.Set)...)
 		}
 	}
-	return w
+	return env
 }
 
 func attachments(g state.Guest, conf *pveconf.Guest) (out []sdn.Attachment) {

@@ -40,9 +40,9 @@ func (s *Service) Networks() []api.GuestNetwork {
 
 // CreateNetwork implements api.GuestNetworks.
 func (s *Service) CreateNetwork(ctx context.Context, r api.NetworkRequest) (api.GuestNetwork, error) {
-	_, err := s.changeIn(ctx, "create network "+r.Name, "", func(u *update, w sdn.Environment) error {
+	_, err := s.changeIn(ctx, "create network "+r.Name, "", func(u *update, env sdn.Environment) error {
 		u.apply = true
-		return u.CreatePrivate(w, r.Name, r.Subnet, !r.NoNAT)
+		return u.CreatePrivate(env, r.Name, r.Subnet, !r.NoNAT)
 	})
 	if err != nil {
 		return api.GuestNetwork{}, err
@@ -56,9 +56,9 @@ func (s *Service) CreateNetwork(ctx context.Context, r api.NetworkRequest) (api.
 
 // DeleteNetwork implements api.GuestNetworks.
 func (s *Service) DeleteNetwork(ctx context.Context, name string) error {
-	_, err := s.changeIn(ctx, "delete network "+name, "", func(u *update, w sdn.Environment) error {
+	_, err := s.changeIn(ctx, "delete network "+name, "", func(u *update, env sdn.Environment) error {
 		n, _ := u.Applied.Network(name)
-		if err := u.DeleteNetwork(w, name); err != nil {
+		if err := u.DeleteNetwork(env, name); err != nil {
 			return err
 		}
 		path := sdn.ACLPath(n.Zone, name)

@@ -149,27 +149,27 @@ func (s *Service) changeIn(
 		if err := u.CheckLock(token); err != nil {
 			return err
 		}
-		w := s.environmentIn(u.snap)
-		w.Interfaces = interfaces
-		return f(u, w)
+		env := s.environmentIn(u.snap)
+		env.Interfaces = interfaces
+		return f(u, env)
 	})
 }
 
 // EditSDN implements api.SDN.
 func (s *Service) EditSDN(ctx context.Context, token string, k sdn.Kind, id string, edit func(*sdn.Files) error) error {
-	_, err := s.changeIn(ctx, "update "+k.File(), token, func(u *update, w sdn.Environment) error {
-		return u.Edit(w, k, id, edit)
+	_, err := s.changeIn(ctx, "update "+k.File(), token, func(u *update, env sdn.Environment) error {
+		return u.Edit(env, k, id, edit)
 	})
 	return err
 }
 
 // ApplySDN implements api.SDN.
 func (s *Service) ApplySDN(ctx context.Context, token string, unlock bool) (string, error) {
-	revision, err := s.changeIn(ctx, "apply the SDN configuration", token, func(u *update, w sdn.Environment) error {
+	revision, err := s.changeIn(ctx, "apply the SDN configuration", token, func(u *update, env sdn.Environment) error {
 		if u.apply = true; unlock {
 			u.Lock = ""
 		}
-		if err := u.Apply(w); err != nil {
+		if err := u.Apply(env); err != nil {
 			return err
 		}
 		return s.Recoverable.CheckNetworks(u.Applied)

@@ -26,12 +26,12 @@ func (s *Service) collect(ctx context.Context, index *state.GuestIndex[snippetUs
 		used := map[string]bool{}
 		for kv := range snap.All(recordPrefix) {
 			id, volume := parseRecordKey(kv.Key)
-			proof := obsoletedBy(snap, set, users, id, volume)
-			if proof == "" || len(t.Then) == collectBatch {
+			evidenceKey := obsoletedBy(snap, set, users, id, volume)
+			if evidenceKey == "" || len(t.Then) == collectBatch {
 				used[dataPrefix+recordIn(snap, id, volume).Value.Digest] = true
 				continue
 			}
-			if c := unchanged(snap, proof); !slices.Contains(t.If, c) {
+			if c := unchanged(snap, evidenceKey); !slices.Contains(t.If, c) {
 				t.If = append(t.If, c)
 			}
 			write(&t, snap, store.Delete(kv.Key))

@@ -239,7 +239,7 @@ func ReadGuestFile(ctx context.Context, st store.Store, node string, id model.VM
 			var record store.KV
 			if record, err = Read(ctx, st, model.VMIDPrefix+id.String()); err == nil &&
 				!model.ReservesContainer(record.Value) {
-				continue // not a container; see IsStray
+				continue // a file that an earlier release stored under a container's key; see IsStray
 			}
 		}
 		if err != nil || kv.ModRevision != 0 {
@@ -290,8 +290,8 @@ func ApplyPending(id model.VMID, conf *pveconf.Guest) (free []string, err error)
 	if err != nil {
 		return nil, err
 	}
-	had := conf.Unused()
+	unusedBefore := conf.Unused()
 	free, err = pending.Apply(conf, keys...)
-	pending.DropForeignUnused(conf, id, had)
+	pending.DropForeignUnused(conf, id, unusedBefore)
 	return free, err
 }

@@ -64,7 +64,7 @@ func (b *RuleCache) Read(
 func (b *RuleCache) compile(
 	s storecache.Snapshot, res []pveconf.HAResource, nodes map[string]storecache.Record[model.Node],
 ) error {
-	written, err := Effective(s, HARulesKey, pveconf.ParseHARules)
+	configured, err := Effective(s, HARulesKey, pveconf.ParseHARules)
 	if err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func (b *RuleCache) compile(
 	if err != nil {
 		return err
 	}
-	src := ruleSource{rules: written.Revision, groups: groups.Revision}
+	src := ruleSource{rules: configured.Revision, groups: groups.Revision}
 	if groups.Revision != 0 {
 		kv, _ := s.Get(HAResourcesKey) // assigns the resources to groups
 		src.resources = kv.ModRevision
@@ -86,7 +86,7 @@ func (b *RuleCache) compile(
 	if b.hasRules && src == b.last {
 		return nil
 	}
-	all := written.Value
+	all := configured.Value
 	if len(groups.Value) > 0 {
 		all, _ = pveconf.GroupsToRules(groups.Value, all, res)
 	}

@@ -54,6 +54,8 @@ func IdentityOf(s storecache.Snapshot, id model.VMID, conf *pveconf.Guest) model
 	if i := IdentityIn(s, id); i.UID != "" {
 		return i
 	}
+	// Older marks a guest that predates its identity. Since, set below, is the time from which the ID is known to have
+	// been this guest's.
 	i := model.Identity{Assigned: time.Now().Unix(), Older: true}
 	record, reserved := s.Get(model.VMIDPrefix + id.String())
 	deleted, anyDeleted := s.Get(model.DeletedKey(id))

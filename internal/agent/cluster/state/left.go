@@ -64,7 +64,8 @@ func RecordLeft(
 	return nil
 }
 
-// LeftVolume returns the volume in the value of a disk, a mount point or an unused volume.
+// LeftVolume returns the volume in the value of a disk, a mount point or an unused volume that a recovered guest has
+// left on its failed node.
 func LeftVolume(value string) string {
 	for option := range strings.SplitSeq(value, ",") {
 		name, volume, named := strings.Cut(option, "=")

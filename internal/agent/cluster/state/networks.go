@@ -38,12 +38,12 @@ func NetworkFaults(s storecache.Snapshot, node string, bridges []string) map[str
 	if len(bridges) == 0 {
 		return nil
 	}
-	existing, known := bridgesOn(s, node)
+	existing, bridgesKnown := bridgesOn(s, node)
 	applied, problems := vnetsOn(s, node)
-	_, reports := s.Get(sdn.StatusPrefix + node)
+	_, hasStatus := s.Get(sdn.StatusPrefix + node)
 	faults := map[string]place.NetworkFault{}
 	for _, name := range bridges {
-		f := place.NetworkFault{Missing: known && !slices.Contains(existing, name)}
+		f := place.NetworkFault{Missing: bridgesKnown && !slices.Contains(existing, name)}
 		switch vnet, isVNet := applied.Network(name); {
 		case isVNet && !vnet.On(node):
 			f.Reason = fmt.Sprintf("%s is not in zone %s of network %s", node, vnet.Zone, name)
@@ -51,7 +51,7 @@ func NetworkFaults(s storecache.Snapshot, node string, bridges []string) map[str
 			f.Reason = fmt.Sprintf("network %s does not work on %s (%s)", name, node, problems[name])
 		case f.Missing:
 			f.Reason = fmt.Sprintf("%s has no bridge %s", node, name)
-		case isVNet && !known && !reports:
+		case isVNet && !bridgesKnown && !hasStatus:
 			f.Reason = fmt.Sprintf("%s has never reported guest networks", node)
 		default:
 			continue

@@ -88,6 +88,7 @@ func (c *Controller) Run(ctx context.Context) {
 }
 
 func (c *Controller) check(ctx context.Context, now time.Time) error {
+	// Suspended means that this node's etcd member is stopped until its disk has free space.
 	quorate, suspended := c.Store.Quorate(), c.Store.Suspended()
 	if !quorate || suspended {
 		clear(c.offlineSince)
@@ -194,7 +195,8 @@ func (c *Controller) removeOwnMember(ctx context.Context, self storecache.Record
 	return c.recordVote(ctx, self, nil)
 }
 
-// checkClient takes a vote if it is this node's turn. It decides from the node records first, which costs no request.
+// checkClient makes this node, which has no etcd member, a voter if one is needed and it is this node's turn. It
+// decides from the cached node records first, which costs no request.
 func (c *Controller) checkClient(
 	ctx context.Context, now time.Time, records map[string]storecache.Record[model.Node],
 ) error {
@@ -210,7 +212,7 @@ func (c *Controller) checkClient(
 	if c.wantedSince.IsZero() {
 		c.wantedSince = now
 	}
-	if !c.due(now, d) {
+	if !c.waitedLongEnough(now, d) {
 		return nil
 	}
 	members, err := c.Store.Members(ctx)
@@ -222,13 +224,13 @@ func (c *Controller) checkClient(
 		m, ok := memberOf(records[n.Name].Value, members)
 		nodes[i].Member, nodes[i].Learner, ids[n.Name] = ok, m.Learner, m.ID
 	}
-	if d, ok = voters.Decide(c.Node, nodes); !ok || !c.due(now, d) {
+	if d, ok = voters.Decide(c.Node, nodes); !ok || !c.waitedLongEnough(now, d) {
 		return nil
 	}
 	c.wantedSince = time.Time{}
 	if err := c.takeVote(ctx, d, ids, records[c.Node].Value); err != nil {
 		c.noStaleMember = false
-		if !errors.Is(err, errTaken) && !errors.Is(err, store.ErrNoQuorum) && !errors.Is(err, model.ErrBusy) {
+		if !errors.Is(err, errVoteTaken) && !errors.Is(err, store.ErrNoQuorum) && !errors.Is(err, model.ErrBusy) {
 			c.pausedUntil = time.Now().Add(c.ReplaceAfter)
 			if d.Swap {
 				c.swapPausedUntil = time.Now().Add(swapPauses * c.ReplaceAfter)
@@ -246,17 +248,18 @@ func countVoters(records map[string]storecache.Record[model.Node]) (n int) {
 	return n
 }
 
-// due reports whether this node has waited long enough for the more suitable nodes to take the vote. Replacing a
-// working voter (a swap) waits one more period, because administrators set the nodes' site and rack labels one by one.
-func (c *Controller) due(now time.Time, d voters.Decision) bool {
-	turns := d.Rank
+// waitedLongEnough reports whether the more suitable nodes have had their time to take the vote: one period of
+// ReplaceAfter for each of the d.Rank nodes that rank higher. Replacing a working voter (a swap) waits one more period,
+// because administrators set the nodes' site and rack labels one by one.
+func (c *Controller) waitedLongEnough(now time.Time, d voters.Decision) bool {
+	waitPeriods := d.Rank
 	if d.Swap {
 		if now.Before(c.swapPausedUntil) {
 			return false
 		}
-		turns++
+		waitPeriods++
 	}
-	return !now.Before(c.pausedUntil) && now.Sub(c.wantedSince) >= time.Duration(turns)*c.ReplaceAfter
+	return !now.Before(c.pausedUntil) && now.Sub(c.wantedSince) >= time.Duration(waitPeriods)*c.ReplaceAfter
 }
 
 // observe describes the nodes, and records since when they have been offline.
@@ -283,7 +286,7 @@ func (c *Controller) observe(now time.Time, records map[string]storecache.Record
 	return nodes
 }
 
-var errTaken = errors.New("another node took the free vote")
+var errVoteTaken = errors.New("another node took the free vote")
 
 // takeVote removes the members that d names and starts this node's learner.
 func (c *Controller) takeVote(ctx context.Context, d voters.Decision, ids map[string]string, self model.Node) error {
@@ -302,7 +305,7 @@ func (c *Controller) takeVote(ctx context.Context, d voters.Decision, ids map[st
 		return err
 	}
 	if len(members) > voters.Max {
-		return errTaken
+		return errVoteTaken
 	}
 	return c.Store.StartMember(ctx, members)
 }
