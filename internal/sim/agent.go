@@ -96,7 +96,7 @@ func (a *agent) open() {
 			a.stepLease(lease.Tick{})
 		})
 		a.ha.start(a)
-		if a.s.mut == mutForgetsEarly {
+		if a.s.mutation == mutForgetsEarly {
 			a.deleteShutdownRecord()
 		}
 		a.publishHealth()
@@ -119,7 +119,7 @@ func (a *agent) adopt(done func()) {
 		reply(nil)
 	}, func(error) {
 		for _, q := range n.qemus {
-			if a.s.mut == mutThawUnchecked {
+			if a.s.mutation == mutThawUnchecked {
 				q.cg.thaw()
 			}
 			_, recorded := n.migrations[q.g.id]
@@ -128,7 +128,7 @@ func (a *agent) adopt(done func()) {
 			a.addProc(q)
 		}
 		for _, name := range names {
-			if id, err := model.ParseVMID(name); err == nil && a.s.mut == mutUnguardOnStart {
+			if id, err := model.ParseVMID(name); err == nil && a.s.mutation == mutUnguardOnStart {
 				a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 					reply(g.unprotect(name))
 				}, func(error) {})
@@ -248,7 +248,7 @@ func (a *agent) runLeaseActions(actions []lease.Action, answer lease.Event) {
 		a.extend(act, func() { then(nil) })
 	case lease.Fenced:
 		a.s.trace(a.node, "agent: was fenced in epoch %d", act.Epoch)
-		if a.s.mut == mutFencedIgnored {
+		if a.s.mutation == mutFencedIgnored {
 			then(lease.FencedHandled(act))
 			return
 		}
@@ -281,7 +281,7 @@ func (a *agent) writeLive(live model.Live, rev int64, done func(lease.Event)) {
 		}
 		key := model.LivePrefix + a.node.name
 		conds := []cond{{key, rev}}
-		if a.s.mut == mutRenewUncompared {
+		if a.s.mutation == mutRenewUncompared {
 			conds[0].mod = anyRevision
 		}
 		a.renewing = sent
@@ -290,13 +290,13 @@ func (a *agent) writeLive(live model.Live, rev int64, done func(lease.Event)) {
 			case rep.err == nil:
 				done(lease.Committed{Revision: rep.rev})
 			case errors.Is(rep.err, model.ErrConflict):
-				if a.s.mut == mutConflictIsCommit {
+				if a.s.mutation == mutConflictIsCommit {
 					done(lease.Committed{Revision: rev + 1})
 					return
 				}
 				done(lease.Conflict{})
 			default:
-				if a.s.mut == mutUnknownIsCommit {
+				if a.s.mutation == mutUnknownIsCommit {
 					done(lease.Committed{Revision: rev})
 					return
 				}
@@ -304,7 +304,7 @@ func (a *agent) writeLive(live model.Live, rev int64, done func(lease.Event)) {
 			}
 		})
 	}
-	if a.s.mut == mutRenewWithoutGuard {
+	if a.s.mutation == mutRenewWithoutGuard {
 		write(nil)
 		return
 	}
@@ -316,7 +316,7 @@ func replyNil(_ *guardDaemon, reply func(error)) { reply(nil) }
 // extend sends the deadline to the guard. The lease counts only once the guard has confirmed it.
 func (a *agent) extend(act lease.Extend, done func()) {
 	n := a.node
-	switch a.s.mut {
+	switch a.s.mutation {
 	case mutDeadlineFromAck:
 		act.Deadline = n.local() + a.s.params.Lease
 	case mutDeadlineTwice:
@@ -325,7 +325,7 @@ func (a *agent) extend(act lease.Extend, done func()) {
 	}
 	a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 		ev := lease.Renewal(act)
-		if a.s.mut == mutDeadlineTwice {
+		if a.s.mutation == mutDeadlineTwice {
 			ev.Deadline = min(ev.Deadline, n.local()+a.s.params.Lease)
 		}
 		reply(g.step(ev))
@@ -353,7 +353,7 @@ func (a *agent) killEarlierEpochs(epoch uint64, done func()) {
 	a.wakeWorker()
 	deadline := killDeadline
 	a.callGuard(deadline, func(g *guardDaemon, reply func(error)) {
-		if a.s.mut == mutFenceEpoch {
+		if a.s.mutation == mutFenceEpoch {
 			epoch--
 		}
 		_ = g.step(lease.FenceOrder{Epoch: epoch})
@@ -417,7 +417,7 @@ func (a *agent) recordLive(rec record) {
 		return
 	}
 	at := a.node.local()
-	if a.s.mut == mutArrivalBackdated {
+	if a.s.mutation == mutArrivalBackdated {
 		at -= 4 * time.Second
 	}
 	a.observer.Record(name, live, rec.mod, at)
@@ -425,7 +425,7 @@ func (a *agent) recordLive(rec record) {
 
 // get reads a key linearizably.
 func (a *agent) get(key string, done func(reply)) {
-	if a.s.mut == mutLocalReads {
+	if a.s.mutation == mutLocalReads {
 		rec := a.node.cache[key]
 		a.s.after(30*time.Microsecond, &a.node.agentProc, func() { done(reply{rev: a.view.rev, rec: rec}) })
 		return

@@ -15,9 +15,9 @@ type networkBlock struct {
 	held  []func() // writes that the kernel retransmits when the block is lifted
 }
 
-// drawClients decides for which storages QEMU itself is the network client, and which guards cannot block connections
-// because of their release or their kernel. It has its own random numbers, so that it changes nothing else about a
-// seed's cluster.
+// drawClients randomly decides for which storages QEMU itself is the network client, and which guards cannot block
+// connections because of their release or their kernel. It has its own random numbers, so that it changes nothing else
+// about a seed's cluster.
 func (s *sim) drawClients() {
 	r := newRNG(s.seed ^ 0xb10c)
 	for _, st := range s.storages {
@@ -49,11 +49,11 @@ func (g *cgroup) lift() {
 	g.block = networkBlock{}
 }
 
-// block blocks the connections of a group that has BlockNetwork set. It reports whether the block is in force or not
-// needed.
+// block blocks the connections of a group (one guest's cgroup) that has BlockNetwork set. It reports whether the block
+// is in force or not needed. sim.mutation is the mutation, a deliberate bug that the simulator must detect.
 func (g *guardDaemon) block(gr lease.Group) bool {
 	cg := g.n.group(gr.Name)
-	if gr.BlockNetwork && cg != nil && !cg.block.on && g.n.s.mut != mutBlockNothing {
+	if gr.BlockNetwork && cg != nil && !cg.block.on && g.n.s.mutation != mutBlockNothing {
 		cg.block = networkBlock{on: true, since: g.n.s.now}
 	}
 	return !gr.BlockNetwork || cg != nil

@@ -13,7 +13,7 @@ type bmc struct {
 	methods      []ha.FenceMethod
 	unresponsive bool          // fault: it does not respond
 	earlyOff     time.Duration // fault: it reports "off" this long before the power is off
-	wrong        *bmc          // fault: another machine's BMC responds, as its system UUID shows
+	wrongMachine *bmc          // fault: another machine's BMC responds, as its system UUID shows
 	offSince     time.Duration // since when it has reported "off", or 0
 }
 
@@ -26,24 +26,25 @@ func (b *bmc) off(now time.Duration) {
 
 func (b *bmc) on(time.Duration) { b.power, b.offSince = true, 0 }
 
-// queryPower asks a BMC for its node's power state.
+// queryPower asks a BMC for its node's power state. The mut constants select mutations, deliberate bugs that the
+// simulator must detect.
 func (a *agent) queryPower(act ha.QueryPower, done func(int64, error)) {
 	s, n := a.s, a.s.nodeNamed(act.Node)
-	if s.mut == mutBMCErrorIsOff && n.bmc.unresponsive {
+	if s.mutation == mutBMCErrorIsOff && n.bmc.unresponsive {
 		s.after(time.Second, &a.node.agentProc, func() {
 			a.stepManager(ha.FenceResult{Action: act, Off: true})
 			a.stepManager(a.managerView())
 		})
 		return
 	}
-	if n.bmc.unresponsive || n.bmc.wrong != nil && s.mut != mutBMCUUIDIgnored {
+	if n.bmc.unresponsive || n.bmc.wrongMachine != nil && s.mutation != mutBMCUUIDIgnored {
 		s.after(time.Second, &a.node.agentProc, func() { done(0, model.ErrUnavailable) })
 		return
 	}
 	s.after(s.rng.between(20*time.Millisecond, 300*time.Millisecond), &a.node.agentProc, func() {
 		b := &n.bmc
-		if n.bmc.wrong != nil {
-			b = n.bmc.wrong
+		if n.bmc.wrongMachine != nil {
+			b = n.bmc.wrongMachine
 		}
 		off := b.offSince != 0
 		a.s.trace(a.node, "fence: the BMC of %s reports power off: %v", act.Node, off)
@@ -60,7 +61,7 @@ func (a *agent) triggerFence(act ha.TriggerFence, done func(int64, error)) {
 		a.blocklist(act, n, done)
 		return
 	}
-	if n.bmc.unresponsive || n.bmc.wrong != nil {
+	if n.bmc.unresponsive || n.bmc.wrongMachine != nil {
 		s.after(2*time.Second, &a.node.agentProc, func() { done(0, model.ErrUnavailable) })
 		return
 	}
@@ -80,7 +81,7 @@ func (a *agent) blocklist(act ha.TriggerFence, n *node, done func(int64, error))
 		a.stepManager(ha.FenceResult{Action: act, Guests: a.blocklistedGuests(n)})
 		a.stepManager(a.managerView())
 	}
-	if s.mut == mutBlocklistEarly {
+	if s.mutation == mutBlocklistEarly {
 		s.after(0, &a.node.agentProc, confirm)
 		confirm, done = func() {}, func(int64, error) {}
 	}

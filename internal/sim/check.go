@@ -52,20 +52,20 @@ func (v Violation) String() string {
 
 // checks holds the state that the invariants need.
 type checks struct {
-	s            *sim
-	renewed      []time.Duration // by node: the global time at which its last committed renewal was sent
-	sentAt       []time.Duration // the same time by the node's own clock
-	boot         []int           // the node's boot in which that renewal was sent
-	watch        []bool          // a check is scheduled for the end of its lease
-	lastWriteAt  time.Duration   // time and key of the last write other than a renewal
-	lastWriteKey string
+	s                   *sim
+	renewed             []time.Duration // by node: the global time at which its last committed renewal was sent
+	sentAt              []time.Duration // the same time by the node's own clock
+	boot                []int           // the node's boot in which that renewal was sent
+	leaseCheckScheduled []bool          // a check is scheduled for the end of its lease
+	lastWriteAt         time.Duration   // time and key of the last write other than a renewal
+	lastWriteKey        string
 }
 
 func newChecks(s *sim) *checks {
 	n := len(s.nodes)
 	return &checks{
 		s: s, renewed: make([]time.Duration, n), sentAt: make([]time.Duration, n), boot: make([]int, n),
-		watch: make([]bool, n),
+		leaseCheckScheduled: make([]bool, n),
 	}
 }
 
@@ -127,12 +127,12 @@ func (c *checks) onLiveWritten(r *request, old, rec record) {
 
 // watchLease keeps one check scheduled for the end of the node's lease.
 func (c *checks) watchLease(n *node) {
-	if c.watch[n.i] {
+	if c.leaseCheckScheduled[n.i] {
 		return
 	}
-	c.watch[n.i] = true
+	c.leaseCheckScheduled[n.i] = true
 	c.s.at(n.clk.when(c.sentAt[n.i]+c.s.params.Lease), nil, func() {
-		c.watch[n.i] = false
+		c.leaseCheckScheduled[n.i] = false
 		if c.boot[n.i] != n.boots || !n.machine.up {
 			return
 		}
@@ -249,13 +249,14 @@ func (c *checks) onOwnerChanged(r *request, g *guest, from, to string) {
 	g.moves = append(g.moves, move{s.now, from, to, recovery})
 	userRequested, targetBit := s.nodeNamed(from).movesAllowedUntil > s.now, 1<<s.nodeNamed(to).i
 	if userRequested {
-		g.homes |= 1 << s.nodeNamed(from).i
+		g.drainedFrom |= 1 << s.nodeNamed(from).i
 	}
 	switch {
 	case recovery || s.scenario != nil || s.hasRule() && g.id <= 101 || s.nodeNamed(from).unhealthy():
 	case userRequested:
-	case g.homes&targetBit != 0: // it returns to a node that it left for maintenance or a shutdown, however long ago
-		g.homes &^= targetBit
+	case g.drainedFrom&targetBit != 0:
+		// it returns to a node that it left for maintenance or a shutdown, however long ago
+		g.drainedFrom &^= targetBit
 	case g.movesAllowed > 0:
 		g.movesAllowed--
 	default:
@@ -263,12 +264,13 @@ func (c *checks) onOwnerChanged(r *request, g *guest, from, to string) {
 	}
 }
 
-// onProtectionRecord checks that every process of the guest on the record's node is under the guard.
+// onProtectionRecord checks that every process of the guest on the record's node is under the guard, which cgroup.mark
+// (the guard's extended attribute on the cgroup) shows.
 func (c *checks) onProtectionRecord(rec record) {
 	id := vmid(rec.key[len(model.ProtectedPrefix):])
 	p, _ := rec.val.(model.Protected)
 	for _, q := range c.s.guest(id).qemus {
-		if q.n.name == p.Node && q.cg.mark == nil && q.proc.up && c.s.mut != mutNoMark {
+		if q.n.name == p.Node && q.cg.mark == nil && q.proc.up && c.s.mutation != mutNoMark {
 			c.violate(ruleGuarded, "%s is acknowledged but not guarded", q)
 		}
 	}

@@ -68,7 +68,7 @@ func (q *qemu) unmount() {
 func (q *qemu) writeBack() {
 	s := q.n.s
 	switch {
-	case s.mut != mutPlainLoop: // the storage daemon is frozen or dead, so the write does not leave the node
+	case s.mutation != mutPlainLoop: // the storage daemon is frozen or dead, so the write does not leave the node
 		s.heldWritebacks++
 	case q.g.storage.reachable(q.n):
 		s.trace(q.n, "kernel: writing back the cache of %s", q)

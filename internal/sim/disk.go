@@ -54,7 +54,7 @@ type guest struct {
 	qemus []*qemu
 	// lastWriter is the process that wrote last. Only its memory matches the disk.
 	lastWriter *qemu
-	locked     *qemu // the process that has the image open
+	lockHolder *qemu // the process that has the image open
 	// Injected faults.
 	failStarts     int // the number of starts that will still fail
 	failMoves      int
@@ -63,7 +63,7 @@ type guest struct {
 	downAt         time.Duration   // when it stopped running; 0 while it runs
 	migrationFault *migrationFault // a fault that waits for a phase of a migration
 	movesAllowed   int             // the number of further changes of owner that users or failed starts justify
-	homes          int             // bitmap of the nodes that it left for maintenance or a shutdown
+	drainedFrom    int             // bitmap of the nodes that it left for maintenance or a shutdown
 	moves          []move
 	load           ha.Load
 	outages        []outage
@@ -94,13 +94,13 @@ func (g *guest) startsWriting(q *qemu) {
 	}
 	switch {
 	case g.lastWriter == q || g.lastWriter == nil:
-	case q.fresh: // it has just booted, so it has read the disk after any other process's last write
+	case q.justBooted: // it has just booted, so it has read the disk after any other process's last write
 	case q.memoryOf == g.lastWriter:
 	default:
 		g.s.check.violate(ruleOldMemory, "%s: %s resumed with stale memory after %s wrote to the disk",
 			g.sid, q, g.lastWriter)
 	}
-	g.lastWriter, q.fresh, q.memoryOf = q, false, nil
+	g.lastWriter, q.justBooted, q.memoryOf = q, false, nil
 	g.s.check.onRunning(g, q)
 }
 
@@ -121,24 +121,24 @@ const maxDeadWriteDelay = 50 * time.Millisecond
 // delay. A frozen guest's kernel retransmits when the network heals, as long as the kernel runs.
 func (g *guest) scheduleLateWrite(q *qemu) {
 	s, n := g.s, q.n
-	boots, most := n.boots, maxDeadWriteDelay
+	boots, maxDelay := n.boots, maxDeadWriteDelay
 	switch {
 	case !q.frozen || !n.machine.up:
 	case g.storage.lateWrites && !s.store.quorate(n):
-		most = 60 * time.Second
+		maxDelay = 60 * time.Second
 	default:
-		most = s.params.InFlight
+		maxDelay = s.params.InFlight
 	}
 	q.stops++
 	stops := q.stops
 	var deliver func()
 	deliver = func() {
-		if most == maxDeadWriteDelay || n.machine.up && n.boots == boots && q.stops == stops &&
+		if maxDelay == maxDeadWriteDelay || n.machine.up && n.boots == boots && q.stops == stops &&
 			!q.cg.holdsBack(deliver) {
 			g.applyLateWrite(q)
 		}
 	}
-	s.after(s.rng.between(0, most), nil, deliver)
+	s.after(s.rng.between(0, maxDelay), nil, deliver)
 }
 
 // applyLateWrite applies a late write to the disk.

@@ -266,7 +266,7 @@ func (s *sim) applyFault(f *Fault, n *node, r *rng) (undo func()) {
 	case faultUserRules:
 		s.userSetsRule(f, r)
 	case faultGuestNetwork:
-		return n.lose(&n.lost.network)
+		return n.beginLoss(&n.lost.network)
 	case faultShutdown:
 		s.userShutsDown(f, n, r)
 	case faultMaintenance:
@@ -285,20 +285,21 @@ func (s *sim) applyFault(f *Fault, n *node, r *rng) (undo func()) {
 	return nil
 }
 
-// pause stops a process. A pause does not outlast the process.
-func (s *sim) pause(p *process, member bool) func() {
+// pause stops a process. A pause does not outlast the process. isStoreMember means that the process includes a member
+// of the store.
+func (s *sim) pause(p *process, isStoreMember bool) func() {
 	if !p.up {
 		return nil
 	}
 	incarnation := p.incarnation
 	s.stop(p)
-	if member {
+	if isStoreMember {
 		s.topologyChanged()
 	}
 	return func() {
 		if p.up && p.incarnation == incarnation {
 			s.resume(p)
-			if member {
+			if isStoreMember {
 				s.topologyChanged()
 			}
 		}
@@ -373,10 +374,10 @@ func (s *sim) faultBMC(f *Fault, n *node, r *rng) func() {
 	if f.Kind == faultBMCUnresponsive {
 		n.bmc.unresponsive = true
 	} else {
-		n.bmc.wrong = &bmc{offSince: max(1, s.now)}
+		n.bmc.wrongMachine = &bmc{offSince: max(1, s.now)}
 	}
 	return func() {
-		n.bmc.unresponsive, n.bmc.wrong = false, nil
+		n.bmc.unresponsive, n.bmc.wrongMachine = false, nil
 		heal()
 	}
 }
@@ -399,10 +400,10 @@ func (s *sim) faultStorage(f *Fault, n *node, r *rng) func() {
 	}
 	st := s.storages[f.Peer%len(s.storages)]
 	st.disconnected[n.i]++
-	back := n.lose(&n.lost.storage)
+	endLoss := n.beginLoss(&n.lost.storage)
 	return func() {
 		st.disconnected[n.i]--
-		back()
+		endLoss()
 	}
 }
 
@@ -477,19 +478,19 @@ func (s *sim) faultNetwork(f *Fault, n *node, r *rng) func() {
 
 // partition disconnects the selected directions, and returns the function that heals them.
 func (s *sim) partition(which func(from, to *node) bool) func() {
-	var cut []*link
+	var downLinks []*link
 	for _, a := range s.nodes {
 		for _, b := range s.nodes {
 			if a != b && which(a, b) {
 				l := s.link(a, b)
 				l.down++
-				cut = append(cut, l)
+				downLinks = append(downLinks, l)
 			}
 		}
 	}
 	s.topologyChanged()
 	return func() {
-		for _, l := range cut {
+		for _, l := range downLinks {
 			l.down--
 		}
 		s.topologyChanged()

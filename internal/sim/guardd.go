@@ -46,7 +46,7 @@ func (n *node) startGuard() {
 		}
 	}
 	g := &guardDaemon{n: n, lastMarkerRead: map[string]time.Duration{}}
-	if n.s.mut == mutGuardForgetsFound {
+	if n.s.mutation == mutGuardForgetsFound {
 		found = nil
 	}
 	g.state = lease.NewGuard(n.guardParams(), n.spec.watchdog, n.local(), found)
@@ -65,7 +65,8 @@ func (g *guardDaemon) tick() {
 	_ = g.step(lease.Tick{})
 }
 
-// step applies ev and executes the resulting actions until they make no more progress.
+// step applies ev and executes the resulting actions until they make no more progress. The mut constants in this file
+// select mutations, deliberate bugs that the simulator must detect.
 func (g *guardDaemon) step(ev lease.GuardEvent) error {
 	n := g.n
 	next, actions, refused := g.state.Step(n.local(), ev)
@@ -97,16 +98,16 @@ func (g *guardDaemon) schedule() {
 		return
 	}
 	g.pending = at
-	n.s.at(at, &n.guardProc, g.woken)
+	n.s.at(at, &n.guardProc, g.onTimer)
 }
 
-func (g *guardDaemon) woken() {
+func (g *guardDaemon) onTimer() {
 	if g.n.guard != g || g.n.s.now < g.pending {
 		return
 	}
 	if g.n.local() < g.wake {
 		g.pending = g.n.clk.when(g.wake)
-		g.n.s.at(g.pending, &g.n.guardProc, g.woken)
+		g.n.s.at(g.pending, &g.n.guardProc, g.onTimer)
 		return
 	}
 	g.tick()
@@ -119,14 +120,14 @@ func (g *guardDaemon) perform(actions []lease.GuardAction) (done lease.Done, pro
 		switch a := a.(type) {
 		case lease.Freeze:
 			cg := n.group(a.Group.Name)
-			if n.s.mut == mutFreezeNothing {
+			if n.s.mutation == mutFreezeNothing {
 				done.Frozen = append(done.Frozen, a.Group.Name)
 				continue
 			}
 			if !g.block(a.Group) {
 				continue
 			}
-			if cg == nil || cg.freeze() && n.confirmsFrozen(cg) || n.s.mut == mutFreezeUnconfirmed {
+			if cg == nil || cg.freeze() && n.confirmsFrozen(cg) || n.s.mutation == mutFreezeUnconfirmed {
 				done.Frozen = append(done.Frozen, a.Group.Name)
 			}
 			if cg != nil {
@@ -144,11 +145,11 @@ func (g *guardDaemon) perform(actions []lease.GuardAction) (done lease.Done, pro
 				done.Dead = append(done.Dead, a.Group.Name)
 			}
 		case lease.Reset:
-			if n.s.mut == mutNoReset {
+			if n.s.mutation == mutNoReset {
 				continue
 			}
 			n.s.check.onResetOrdered(n, a.Reason)
-			if n.s.mut == mutResetByReboot {
+			if n.s.mutation == mutResetByReboot {
 				n.reboot(a.Reason)
 			} else {
 				n.reset(a.Reason)
@@ -169,7 +170,7 @@ func (g *guardDaemon) kill(gr lease.Group) bool {
 	if cg == nil {
 		return true
 	}
-	if n.s.mut == mutKillNothing {
+	if n.s.mutation == mutKillNothing {
 		cg.mark = nil
 		return true
 	}
@@ -177,10 +178,10 @@ func (g *guardDaemon) kill(gr lease.Group) bool {
 	cg.freeze()
 	g.block(gr)
 	cg.kill()
-	if n.s.mut == mutBlockLifted {
+	if n.s.mutation == mutBlockLifted {
 		cg.lift()
 	}
-	if n.s.mut == mutKillUnconfirmed {
+	if n.s.mutation == mutKillUnconfirmed {
 		cg.mark = nil
 		return true
 	}
@@ -214,7 +215,7 @@ func (g *guardDaemon) readMarkers() {
 		if st == nil || !st.reachable(n) {
 			continue
 		}
-		if epoch, ok := st.markers[n.i]; ok && n.s.mut != mutMarkerIgnored {
+		if epoch, ok := st.markers[n.i]; ok && n.s.mutation != mutMarkerIgnored {
 			n.s.after(time.Millisecond, &n.guardProc, func() {
 				if n.guard == g {
 					_ = g.step(lease.FenceMarkerRead{Epoch: epoch})
@@ -233,7 +234,7 @@ func (g *guardDaemon) protect(gr lease.Group) error {
 		return err
 	}
 	cg := n.makeGroup(gr.Name)
-	if n.s.mut != mutNoMark {
+	if n.s.mutation != mutNoMark {
 		m := gr
 		cg.mark = &m
 	}
@@ -284,18 +285,18 @@ func (a *agent) callGuard(deadline time.Duration, do func(g *guardDaemon, reply 
 func (a *agent) serveGuardCall(until time.Duration, do func(g *guardDaemon, reply func(error)), done func(error)) {
 	n := a.node
 	s := n.s
-	over := false
+	answered := false
 	do(n.guard, func(err error) {
-		if over {
+		if answered {
 			return
 		}
-		over = true
+		answered = true
 		s.after(localDelay, &n.agentProc, func() { done(err) })
 	})
-	if !over {
+	if !answered {
 		s.at(until, &n.agentProc, func() {
-			if !over {
-				over = true
+			if !answered {
+				answered = true
 				done(errGuard())
 			}
 		})

@@ -19,7 +19,7 @@ type haMachines struct {
 
 	manager     ha.State
 	managerDue  bool
-	managerWake int // incremented to cancel the previous wake
+	managerWake int // incremented to cancel the timer of the previous ha.Wake action
 
 	worker      ha.Worker
 	workerBusy  bool // the worker is querying the guard (the node's self-fencing daemon)
@@ -32,7 +32,7 @@ type haMachines struct {
 
 func (m *haMachines) start(a *agent) {
 	p := a.s.haParams
-	if a.s.mut == mutNoBackoff {
+	if a.s.mutation == mutNoBackoff {
 		p.RetryMax = p.Retry
 	}
 	m.manager, m.worker = ha.New(a.node.name, p), ha.NewWorker(a.node.name, p)
@@ -87,7 +87,7 @@ func (a *agent) stepManager(ev ha.Event) {
 	m.managerWake++
 	for _, act := range actions {
 		if w, ok := act.(ha.Wake); ok {
-			if a.s.mut == mutShutdownExcused && a.wronglySkipsWake() {
+			if a.s.mutation == mutShutdownExcused && a.wronglySkipsWake() {
 				continue
 			}
 			wake := m.managerWake
@@ -137,18 +137,18 @@ func outcome(act ha.Action, rev int64, err error) ha.Event {
 
 // doManager executes a manager action: a transaction, or a request to a fence device.
 func (a *agent) doManager(act ha.Action, done func(int64, error)) {
-	if a.sabotaged("manager", act, done) {
+	if a.injectActionFailure("manager", act, done) {
 		return
 	}
 	switch act := act.(type) {
 	case ha.TakeManager:
 		a.transact(act.Compares(), done, op{model.ManagerKey, act.Manager})
 	case ha.FenceNode:
-		if a.s.mut == mutFenceUncompared {
+		if a.s.mutation == mutFenceUncompared {
 			act.LiveRevision = anyRevision
 		}
 		// Fencing must raise the node's epoch (its fencing counter); this planted bug does not.
-		if a.s.mut == mutFenceSameEpoch {
+		if a.s.mutation == mutFenceSameEpoch {
 			act.NewLive.Epoch--
 		}
 		a.transact(act.Compares(), done, op{model.LivePrefix + act.Node, act.NewLive})
@@ -209,10 +209,10 @@ func (a *agent) recoverGuest(act ha.Recover, done func(int64, error)) {
 			conf = &c
 		}
 		ops := []op{{from, nil}, {a.s.configKey(act.To, act.VMID), conf}}
-		if a.s.mut == mutMoveKeepsConfig {
+		if a.s.mutation == mutMoveKeepsConfig {
 			ops = ops[1:]
 		}
-		if a.s.mut == mutMoveWritesMore {
+		if a.s.mutation == mutMoveWritesMore {
 			ops = append(ops, op{model.LeftBehindPrefix + act.VMID.String() + "/" + act.From, "unused0"})
 		}
 		ops = append(ops, op{model.ProtectedPrefix + act.VMID.String(), model.Protected{Node: act.To}})
@@ -295,7 +295,7 @@ func withoutWake(actions []ha.Action) []ha.Action {
 
 // doWorker executes a worker action under the guest's lock.
 func (a *agent) doWorker(act ha.Action, done func(int64, error)) {
-	if a.sabotaged("worker", act, done) {
+	if a.injectActionFailure("worker", act, done) {
 		return
 	}
 	switch act := act.(type) {
@@ -353,7 +353,7 @@ func (a *agent) doRegisterGuest(act ha.RegisterGuest, done func(int64, error)) {
 		done(0, model.ErrNotFound)
 		return
 	}
-	if a.proc(act.VMID) == nil || a.s.mut == mutRecordWithoutGuard {
+	if a.proc(act.VMID) == nil || a.s.mutation == mutRecordWithoutGuard {
 		write(nil)
 		return
 	}
@@ -375,7 +375,7 @@ func (a *agent) doReleaseGuest(act ha.ReleaseGuest, done func(int64, error)) {
 			done(rev, err)
 		})
 	}
-	if a.s.mut == mutRecordDeletedLate {
+	if a.s.mutation == mutRecordDeletedLate {
 		a.callGuard(guardDeadline, func(g *guardDaemon, reply func(error)) {
 			reply(g.unprotect(act.VMID.String()))
 		}, func(error) {
@@ -445,7 +445,7 @@ func (a *agent) doDiscard(act ha.Discard, done func(int64, error)) {
 	})
 }
 
-// doHandover assigns a stopped guest to another node.
+// doHandover assigns a stopped guest to another node. It is the second step of a relocation.
 func (a *agent) doHandover(act ha.Handover, done func(int64, error)) {
 	if g := a.s.guest(act.VMID); g.failMoves > 0 {
 		g.failMoves--

@@ -26,8 +26,8 @@ type faultCounts struct {
 	until   time.Duration // until then, a past loss justifies moves
 }
 
-// lose records the loss of a storage or network in count, and returns the function that ends it.
-func (n *node) lose(count *int) (back func()) {
+// beginLoss records the loss of a storage or network in count, and returns the function that ends it.
+func (n *node) beginLoss(count *int) (back func()) {
 	*count++
 	n.scheduleHealthCheck(lossDetectionDelay)
 	return func() {
@@ -119,7 +119,7 @@ func (a *agent) doReset(act ha.Reset, done func(int64, error)) {
 	}
 	a.command(q, 5*time.Second, func() {
 		a.s.check.guestReset(q)
-		if a.s.mut != mutResetNothing {
+		if a.s.mutation != mutResetNothing {
 			q.fault = ""
 		}
 	}, func(ok bool) {

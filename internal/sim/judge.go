@@ -38,7 +38,7 @@ func runScenario(sc *Scenario, planted mutation, trace io.Writer) Verdict {
 		v.Differs = []string{err.Error()}
 		return v
 	}
-	s.mut = planted
+	s.mutation = planted
 	for _, c := range s.scenario.commands {
 		s.at(c.at, nil, func() {
 			if err := s.command(c.command); err != nil {
@@ -49,20 +49,20 @@ func runScenario(sc *Scenario, planted mutation, trace io.Writer) Verdict {
 	for s.violation == nil && s.step(s.end) {
 	}
 	s.judge(&v)
-	v.decide(s.violation != nil)
+	v.applyExceptions(s.violation != nil)
 	return v
 }
 
-// decide sets OK if the scenario has no deviations, or exactly those of its exception. No exception covers a violated
-// invariant.
-func (v *Verdict) decide(broken bool) {
+// applyExceptions sets OK if the scenario has no deviations, or exactly those of its exception. No exception covers a
+// violated invariant.
+func (v *Verdict) applyExceptions(invariantViolated bool) {
 	i := slices.IndexFunc(Exceptions(), func(e Exception) bool { return e.Name == v.Name })
 	if i < 0 {
 		v.OK = len(v.Differs) == 0
 		return
 	}
 	e := Exceptions()[i]
-	if !broken && slices.Equal(v.Differs, e.Differs) {
+	if !invariantViolated && slices.Equal(v.Differs, e.Differs) {
 		v.OK, v.Accepted = true, e.Reason
 		return
 	}
@@ -78,14 +78,14 @@ func (v *Verdict) differs(format string, args ...any) {
 }
 
 // judge compares the outcome with the reference's: each guest's node, state and running process, its number of moves,
-// its downtime, and the nodes that must not be fenced.
+// its downtime, and the nodes that must not be fenced. Scenarios of class B are about load balancing.
 func (s *sim) judge(v *Verdict) {
 	sc := s.scenario
 	if s.violation != nil {
 		v.differs("%s", s.violation)
 		return
 	}
-	var elsewhere []string
+	var misplaced []string
 	for _, g := range s.guests {
 		want, expected := sc.Outcome.Final[g.sid]
 		node, state, running := s.final(g)
@@ -95,21 +95,21 @@ func (s *sim) judge(v *Verdict) {
 		case !expected:
 		case node != want.Node && running == want.Running && state == classOf(want.State) &&
 			strings.HasPrefix(sc.Expect.Class, "B"):
-			elsewhere = append(elsewhere, fmt.Sprintf("%s ended up on %s, expected %s", g.sid, node, want.Node))
+			misplaced = append(misplaced, fmt.Sprintf("%s ended up on %s, expected %s", g.sid, node, want.Node))
 		case node != want.Node || running != want.Running || state != classOf(want.State):
 			v.differs("%s ended up %s on %s (running: %v), expected %s on %s (running: %v)",
 				g.sid, state, node, running, classOf(want.State), want.Node, want.Running)
 		}
-		most, ok := sc.Expect.MaxMoves[g.sid]
+		maxMoves, ok := sc.Expect.MaxMoves[g.sid]
 		if sc.Inputs.Manager.Services[g.sid].Target != "" {
-			most++ // a move that an earlier manager had begun
+			maxMoves++ // a move that an earlier manager had begun
 		}
-		if ok && len(g.moves) > most {
-			v.differs("%s moved %d times, expected at most %d", g.sid, len(g.moves), most)
+		if ok && len(g.moves) > maxMoves {
+			v.differs("%s moved %d times, expected at most %d", g.sid, len(g.moves), maxMoves)
 		}
 		s.judgeOutages(v, g)
 	}
-	s.judgeBalance(v, elsewhere)
+	s.judgeBalance(v, misplaced)
 	for _, sid := range slices.Sorted(maps.Keys(sc.Outcome.Final)) {
 		if _, id, err := splitSID(sid); err != nil || s.guest(id) == nil {
 			v.differs("%s does not exist", sid)
@@ -123,8 +123,8 @@ func (s *sim) judge(v *Verdict) {
 }
 
 // judgeBalance accepts a placement that differs from the reference's if it is as well balanced.
-func (s *sim) judgeBalance(v *Verdict, elsewhere []string) {
-	if len(elsewhere) == 0 {
+func (s *sim) judgeBalance(v *Verdict, misplaced []string) {
+	if len(misplaced) == 0 {
 		return
 	}
 	ours := s.imbalance(func(g *guest) string { node, _, _ := s.final(g); return node })
@@ -133,7 +133,7 @@ func (s *sim) judgeBalance(v *Verdict, elsewhere []string) {
 		v.Balance = fmt.Sprintf("different placement, imbalance %.2f (reference: %.2f)", ours, theirs)
 		return
 	}
-	for _, e := range elsewhere {
+	for _, e := range misplaced {
 		v.differs("%s (imbalance %.2f, reference: %.2f)", e, ours, theirs)
 	}
 }
@@ -211,8 +211,8 @@ func (s *sim) judgeOutages(v *Verdict, g *guest) {
 		ours += sec
 		longest = max(longest, sec)
 	}
-	back := len(g.outages) == 0 || g.outages[len(g.outages)-1].to.Seconds() <= until
-	if ours > theirs+1 && ours > 3 && !back {
+	backInTime := len(g.outages) == 0 || g.outages[len(g.outages)-1].to.Seconds() <= until
+	if ours > theirs+1 && ours > 3 && !backInTime {
 		v.differs("%s was down for %.1f s (reference: %.0f s)", g.sid, ours, theirs)
 	}
 	if recovery > 0 && len(g.outages) > 0 && !s.recoveryWaits(g) {

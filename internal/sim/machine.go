@@ -40,7 +40,7 @@ func (n *node) guardParams() lease.Params {
 	switch {
 	case n.quirks.countdowns == 0:
 		return n.s.params
-	case n.s.mut == mutCountdownOnce:
+	case n.s.mutation == mutCountdownOnce:
 		return n.s.params.WithWatchdog(iTCOTimeout, iTCOTimeout)
 	}
 	return n.s.params.WithWatchdog(iTCOTimeout, 2*iTCOTimeout)
@@ -57,9 +57,9 @@ func (n *node) watchdogDelay() time.Duration {
 // confirmsFrozen reports whether the guard can see that a frozen group is frozen.
 func (n *node) confirmsFrozen(g *cgroup) bool {
 	if g.q != nil && g.q.g.isContainer() {
-		return !g.q.waitsForDaemon || n.s.mut != mutAwaitsPayload
+		return !g.q.waitsForDaemon || n.s.mutation != mutAwaitsPayload
 	}
-	return !n.quirks.kernelThreads || g.q == nil || n.s.mut != mutEventsOnly
+	return !n.quirks.kernelThreads || g.q == nil || n.s.mutation != mutEventsOnly
 }
 
 // reboot simulates reboot(2): the kernel stops the watchdog and then shuts down each device, which can take long. The

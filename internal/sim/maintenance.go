@@ -13,8 +13,8 @@ const minShutdownTime = 20 * time.Second
 // request changes a user's request for a node. The write uses the latest request, so the order of writes does not
 // matter.
 func (s *sim) request(n *node, change func(*ha.NodeRequest)) {
-	change(&n.wanted)
-	s.edit(func() []op { return []op{{model.HARequestPrefix + n.name, n.wanted}} })
+	change(&n.userRequest)
+	s.edit(func() []op { return []op{{model.HARequestPrefix + n.name, n.userRequest}} })
 }
 
 // setMode makes a user disarm or arm the cluster.
@@ -36,12 +36,12 @@ func (s *sim) disarm(f *Fault, n *node, r *rng) func() {
 	if r.chance(50) {
 		how = ha.DisarmIgnore
 	}
-	one, timed := r.chance(40), r.chance(30)
+	singleNode, timed := r.chance(40), r.chance(30)
 	if timed {
 		until = n.unix(s.now + f.For)
 	}
 	arm := func() { s.setMode(ha.Mode{}) }
-	if one {
+	if singleNode {
 		s.request(n, func(q *ha.NodeRequest) { q.Disarm, q.Until = how, until })
 		arm = func() { s.request(n, func(q *ha.NodeRequest) { q.Disarm, q.Until = ha.Armed, 0 }) }
 	} else {
@@ -66,31 +66,31 @@ func (s *sim) userShutsDown(f *Fault, n *node, r *rng) {
 	if r.chance(50) {
 		how = ha.NodeShutdown
 	}
-	over := min(s.now+max(f.For, minShutdownTime), max(s.plan.Over, s.now))
-	n.allowMoves(over)
+	endsAt := min(s.now+max(f.For, minShutdownTime), max(s.plan.Over, s.now))
+	n.allowMoves(endsAt)
 	s.trace(n, "a user stops the node: %s, policy %s", how, s.shutdownPolicy())
 	n.shutDown(how)
-	in, stayOff, power := r.between(0, 6*time.Second), r.chance(50), r.chance(40)
+	delay, stayOff, losesPower := r.between(0, 6*time.Second), r.chance(50), r.chance(40)
 	switch {
-	case power:
-		s.after(in, nil, func() {
+	case losesPower:
+		s.after(delay, nil, func() {
 			if n.boots == boots {
 				n.powerOff("power loss during a clean shutdown")
 				n.keepOff(stayOff)
 			}
 		})
 	case r.chance(30):
-		s.after(in, &n.agentProc, func() {
+		s.after(delay, &n.agentProc, func() {
 			n.killAgent()
 			s.after(r.between(200*time.Millisecond, 5*time.Second), &n.machine, n.startAgent)
 		})
 	}
-	s.at(over, nil, func() {
+	s.at(endsAt, nil, func() {
 		switch {
 		case n.boots != boots:
 		case n.agent != nil && n.agent.shutdown != nil:
 			n.reset("manual reset")
-		case !n.machine.up && how == ha.NodeShutdown && !power:
+		case !n.machine.up && how == ha.NodeShutdown && !losesPower:
 			n.keepOff(stayOff && r.chance(30))
 		}
 		if !n.machine.up && !n.bmc.power {

@@ -13,10 +13,10 @@ import (
 // internal/agent/protocol/qemumigrate. It is distinct from the migration's record in the store, which this package
 // calls the intent (model.Intent).
 type migrationRecord struct {
-	role    migrate.Role
-	task    string
-	intent  int64
-	running bool
+	role           migrate.Role
+	task           string
+	intentRevision int64
+	wasRunning     bool
 }
 
 // The timeouts and intervals of a migration; see internal/agent/protocol/qemumigrate.
@@ -95,7 +95,7 @@ type migrationWatch struct {
 	a        *agent
 	id       model.VMID
 	record   migrationRecord
-	other    string
+	peer     string
 	epoch    uint64
 	notify   func(migrate.Event)
 	noQuorum int
@@ -106,7 +106,7 @@ type migrationWatch struct {
 func (a *agent) watchMigration(
 	id model.VMID, n migrationRecord, other string, epoch uint64, notify func(migrate.Event),
 ) *migrationWatch {
-	w := &migrationWatch{a: a, id: id, record: n, other: other, epoch: epoch, notify: notify}
+	w := &migrationWatch{a: a, id: id, record: n, peer: other, epoch: epoch, notify: notify}
 	a.watchers = append(a.watchers, w)
 	a.s.after(storePollInterval, &a.node.agentProc, w.tick)
 	return w
@@ -136,12 +136,12 @@ func (w *migrationWatch) tick() {
 		return
 	}
 	w.a.s.after(storePollInterval, &w.a.node.agentProc, w.tick)
-	if n := w.a.view.node(w.other); n.liveRev != 0 {
+	if n := w.a.view.node(w.peer); n.liveRev != 0 {
 		switch {
 		case n.live.Fenced:
-			w.notify(migrate.Failed{Reason: "node " + w.other + " was fenced"})
+			w.notify(migrate.Failed{Reason: "node " + w.peer + " was fenced"})
 		case n.live.Epoch != w.epoch:
-			w.notify(migrate.Failed{Reason: "node " + w.other + " was fenced during the migration"})
+			w.notify(migrate.Failed{Reason: "node " + w.peer + " was fenced during the migration"})
 		}
 	}
 	if !w.stopped {
@@ -171,11 +171,13 @@ func (w *migrationWatch) checkOutcome() {
 	})
 }
 
-// migrationState is what the store says about a migrating guest and this node.
+// migrationState is what the store says about a migrating guest and this node: whether the migration's intent still
+// exists, whether this node owns the guest, and whether that ownership has been unbroken since the migration, so that
+// the guest's memory here is current.
 type migrationState struct {
-	intent, owner, proven bool
-	revision              int64 // of the intent, if there is one
-	in                    model.Intent
+	hasIntent, isOwner, memoryCurrent bool
+	revision                          int64 // of the intent, if there is one
+	in                                model.Intent
 }
 
 // readMigrationState reads the intent and then the guest's ownership. Once the intent is gone the ownership is final,
@@ -183,21 +185,22 @@ type migrationState struct {
 func (a *agent) readMigrationState(id model.VMID, n migrationRecord, done func(migrationState, error)) {
 	a.get(model.IntentPrefix+id.String(), func(rep reply) {
 		in, _ := rep.rec.val.(model.Intent)
-		h := migrationState{in: in, revision: rep.rec.mod, intent: rep.rec.mod != 0 && in.Task == n.task}
+		h := migrationState{in: in, revision: rep.rec.mod, hasIntent: rep.rec.mod != 0 && in.Task == n.task}
 		if rep.err != nil {
 			done(h, rep.err)
 			return
 		}
 		a.get(a.s.configKey(a.node.name, id), func(rep reply) {
-			h.owner = rep.rec.mod != 0
-			if rep.err != nil || h.intent || !h.owner || n.intent == 0 {
+			h.isOwner = rep.rec.mod != 0
+			if rep.err != nil || h.hasIntent || !h.isOwner || n.intentRevision == 0 {
 				done(h, rep.err)
 				return
 			}
 			if n.role == migrate.RoleSource {
-				h.proven = rep.rec.create < n.intent
+				h.memoryCurrent = rep.rec.create < n.intentRevision
 			} else {
-				h.proven = rep.rec.create == a.s.store.deletedAt(model.IntentPrefix+id.String(), n.intent)
+				h.memoryCurrent = rep.rec.create == a.s.store.deletedAt(model.IntentPrefix+id.String(),
+					n.intentRevision)
 			}
 			done(h, nil)
 		})
@@ -216,15 +219,16 @@ func (st *store) deletedAt(key string, after int64) int64 {
 	return 0
 }
 
-// migrationOutcome reports whether the migration is pending, or which side owns the guest after it.
+// migrationOutcome reports whether the migration is pending, or whether this node (Mine) or another (Theirs) owns the
+// guest after it.
 func (a *agent) migrationOutcome(id model.VMID, n migrationRecord, done func(migrate.Outcome, error)) {
 	a.readMigrationState(id, n, func(h migrationState, err error) {
 		switch {
 		case err != nil:
 			done(migrate.Pending, err)
-		case h.intent:
+		case h.hasIntent:
 			done(migrate.Pending, nil)
-		case h.owner && h.proven:
+		case h.isOwner && h.memoryCurrent:
 			done(migrate.Mine, nil)
 		default:
 			done(migrate.Theirs, nil)
@@ -263,21 +267,21 @@ func (a *agent) deleteIntent(id model.VMID, revision int64, done func(error)) {
 
 // resolver applies migrate.Resolve until it reaches a verdict.
 type resolver struct {
-	a       *agent
-	id      model.VMID
-	record  migrationRecord
-	q       *qemu
-	giveUp  bool
-	commit  *committer
-	grace   time.Duration
-	began   time.Duration
-	pause   time.Duration
-	refused int
-	done    func(migrate.Verdict)
+	a              *agent
+	id             model.VMID
+	record         migrationRecord
+	q              *qemu
+	giveUp         bool
+	commit         *committer
+	grace          time.Duration
+	began          time.Duration
+	retryDelay     time.Duration
+	resumeFailures int
+	done           func(migrate.Verdict)
 }
 
 func (st *resolver) run() {
-	st.began, st.pause = st.a.node.local(), minResolveDelay
+	st.began, st.retryDelay = st.a.node.local(), minResolveDelay
 	st.once()
 }
 
@@ -298,7 +302,7 @@ func (st *resolver) once() {
 		}
 		st.do(d.Step, rev, func(err error) {
 			if err == nil && d.Step != migrate.StepWait && d.Step != migrate.StepCancel && d.Step != migrate.StepYank {
-				st.pause = minResolveDelay
+				st.retryDelay = minResolveDelay
 				st.a.s.after(0, &st.a.node.agentProc, st.once)
 				return
 			}
@@ -308,26 +312,26 @@ func (st *resolver) once() {
 }
 
 func (st *resolver) retryLater() {
-	st.a.s.after(st.pause, &st.a.node.agentProc, st.once)
-	st.pause = min(2*st.pause, maxResolveDelay)
+	st.a.s.after(st.retryDelay, &st.a.node.agentProc, st.once)
+	st.retryDelay = min(2*st.retryDelay, maxResolveDelay)
 }
 
 // facts gathers the current facts, and the intent's revision if there is one.
 func (st *resolver) facts(done func(migrate.Facts, int64, error)) {
 	a := st.a
 	f := migrate.Facts{
-		Role: st.record.role, GiveUp: st.giveUp, WasRunning: st.record.running, Grace: st.grace,
-		ResumeFailures: st.refused,
+		Role: st.record.role, GiveUp: st.giveUp, WasRunning: st.record.wasRunning, Grace: st.grace,
+		ResumeFailures: st.resumeFailures,
 	}
 	a.readMigrationState(st.id, st.record, func(h migrationState, err error) {
 		if err != nil {
 			done(f, 0, err)
 			return
 		}
-		if h.intent {
-			st.record.intent = h.revision
+		if h.hasIntent {
+			st.record.intentRevision = h.revision
 		}
-		f.Intent, f.Owner, f.MemoryCurrent = h.intent, h.owner, h.proven
+		f.Intent, f.Owner, f.MemoryCurrent = h.hasIntent, h.isOwner, h.memoryCurrent
 		ask := func() { st.queryQEMU(f, h.revision, done) }
 		if !f.Intent || f.Role != migrate.RoleTarget {
 			ask()
@@ -388,7 +392,7 @@ func (st *resolver) do(step migrate.Step, rev int64, done func(error)) {
 		q, resumed := st.q, false
 		a.command(q, qmpTimeout, func() { resumed = q.cont() }, func(ok bool) {
 			if !ok || !resumed {
-				st.refused++
+				st.resumeFailures++
 				done(errFailed)
 				return
 			}
@@ -477,16 +481,16 @@ func (a *agent) loadMigrationRecord(id model.VMID, q *qemu, done func(n migratio
 	n, recorded := a.node.migrations[id]
 	a.get(model.IntentPrefix+id.String(), func(rep reply) {
 		in, _ := rep.rec.val.(model.Intent)
-		concerned := rep.rec.mod != 0 && (in.Source == a.node.name || in.Target == a.node.name)
+		involvesThisNode := rep.rec.mod != 0 && (in.Source == a.node.name || in.Target == a.node.name)
 		switch {
 		case rep.err != nil:
 			done(n, false, rep.err)
-		case recorded && (!concerned || in.Task == n.task):
+		case recorded && (!involvesThisNode || in.Task == n.task):
 			done(n, true, nil)
-		case !concerned:
+		case !involvesThisNode:
 			done(n, false, nil)
 		default:
-			n = migrationRecord{role: migrate.RoleTarget, task: in.Task, intent: rep.rec.mod, running: true}
+			n = migrationRecord{role: migrate.RoleTarget, task: in.Task, intentRevision: rep.rec.mod, wasRunning: true}
 			if in.Source != a.node.name || q == nil {
 				if in.Source == a.node.name {
 					n.role = migrate.RoleSource
@@ -501,7 +505,7 @@ func (a *agent) loadMigrationRecord(id model.VMID, q *qemu, done func(n migratio
 					done(n, false, errFailed)
 					return
 				}
-				n.running = state != "paused"
+				n.wasRunning = state != "paused"
 				done(n, true, nil)
 			})
 		}

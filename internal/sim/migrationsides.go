@@ -143,7 +143,7 @@ func (r *sourceRun) check(result func(error)) {
 			result(model.ErrBusy)
 			return
 		}
-		r.record = migrationRecord{role: migrate.RoleSource, running: state == "running"}
+		r.record = migrationRecord{role: migrate.RoleSource, wasRunning: state == "running"}
 		if !a.observer.Online(r.target.name, a.node.local()) {
 			result(model.ErrUnavailable)
 			return
@@ -206,7 +206,7 @@ func (r *sourceRun) putIntent(in model.Intent, conf record, done func(migrate.Ev
 			done(migrate.Failed{Reason: rep.err.Error(), Uncertain: uncertain})
 			return
 		}
-		r.record.task, r.record.intent = r.task, rep.rev
+		r.record.task, r.record.intentRevision = r.task, rep.rev
 		a.node.migrations[r.id] = r.record
 		r.watch = a.watchMigration(r.id, r.record, r.target.name, in.TargetEpoch, r.feed)
 		done(migrate.Done{})
@@ -219,7 +219,10 @@ type prepareAnswer struct {
 }
 
 func (r *sourceRun) prepare(result func(error)) {
-	rec := migrationRecord{role: migrate.RoleTarget, task: r.task, intent: r.record.intent, running: r.record.running}
+	rec := migrationRecord{
+		role: migrate.RoleTarget, task: r.task, intentRevision: r.record.intentRevision,
+		wasRunning: r.record.wasRunning,
+	}
 	call(r.a, r.target, prepareTimeout, func(t *agent, answer func(prepareAnswer)) {
 		t.servePrepare(r.id, rec, answer)
 	}, func(ans prepareAnswer, ok bool) {
@@ -355,7 +358,7 @@ func (t *targetRun) execute(act migrate.Action, done func(migrate.Event)) {
 			done(migrate.Done{})
 		})
 	case migrate.Commit:
-		if a.s.mut == mutContBeforeCommit {
+		if a.s.mutation == mutContBeforeCommit {
 			q := t.q
 			a.command(q, qmpTimeout, func() { q.cont() }, func(bool) {})
 		}
@@ -421,7 +424,7 @@ func (t *targetRun) started(err error, done func(error)) {
 // resumeGuest resumes the guest, unless it was paused before the migration.
 func (t *targetRun) resumeGuest(done func(migrate.Event)) {
 	a, q := t.driver.a, t.q
-	if !t.record.running {
+	if !t.record.wasRunning {
 		done(migrate.Done{})
 		return
 	}
@@ -456,7 +459,8 @@ func (c *committer) load(done func(error)) {
 		case rep.err != nil:
 			done(rep.err)
 			return
-		case rep.rec.mod == 0 || rep.rec.mod != c.record.intent || in.Task != c.record.task || in.Target != a.node.name:
+		case rep.rec.mod == 0 || rep.rec.mod != c.record.intentRevision || in.Task != c.record.task ||
+			in.Target != a.node.name:
 			done(model.ErrConflict)
 			return
 		}
@@ -550,7 +554,7 @@ func (c *committer) try(local bool, done func(error)) {
 			{protect, c.protect.mod},
 			{model.LivePrefix + a.node.name, mod},
 		}
-		if a.s.mut == mutCommitWithoutIntent {
+		if a.s.mutation == mutCommitWithoutIntent {
 			for _, i := range []int{0, 2, 3, 4} {
 				conds[i].mod = anyRevision
 			}
@@ -573,7 +577,7 @@ func (c *committer) decide(local bool, pause time.Duration, gone func() bool, do
 		}
 		a.migrationOutcome(c.id, c.record, func(f migrate.Outcome, ferr error) {
 			switch {
-			case a.s.mut == mutCommitUnknownIsMine && errors.Is(err, model.ErrNoQuorum):
+			case a.s.mutation == mutCommitUnknownIsMine && errors.Is(err, model.ErrNoQuorum):
 				done(migrate.Mine)
 				return
 			case ferr == nil && f != migrate.Pending:

@@ -389,7 +389,7 @@ func Mutations() []Mutation {
 // observerParams returns the lease timings of an observing node.
 func (s *sim) observerParams() lease.Params {
 	p := s.params
-	switch s.mut {
+	switch s.mutation {
 	case mutShortWait:
 		p.Lease /= 2
 	case mutDriftSign:
@@ -403,5 +403,5 @@ func (s *sim) observerParams() lease.Params {
 
 // omitsComparison reports whether the mutation omits the comparison of a key.
 func (s *sim) omitsComparison(key string) bool {
-	return s.mut == mutMoveLiveUncompared && strings.HasPrefix(key, model.LivePrefix)
+	return s.mutation == mutMoveLiveUncompared && strings.HasPrefix(key, model.LivePrefix)
 }

@@ -52,7 +52,7 @@ type node struct {
 	killSlow          time.Duration
 	freezeSlow        time.Duration // fault: added to each freeze
 	lost              faultCounts
-	wanted            ha.NodeRequest // what users have requested for it
+	userRequest       ha.NodeRequest // what users have requested for it
 	lastShutdown      lastShutdown
 	movesAllowedUntil time.Duration // until then, a user's maintenance or shutdown justifies moves away from it
 }
@@ -186,7 +186,7 @@ func (n *node) crash() {
 
 // feed feeds the watchdog, which arms it.
 func (n *node) feed() {
-	n.watchdog.armed, n.watchdog.fed = n.s.mut != mutWatchdogUnarmed, n.s.now
+	n.watchdog.armed, n.watchdog.fed = n.s.mutation != mutWatchdogUnarmed, n.s.now
 	n.scheduleWatchdog()
 }
 
@@ -197,7 +197,7 @@ func (n *node) scheduleWatchdog() {
 	}
 	n.watchdog.watch = true
 	timeout := n.watchdogDelay()
-	if n.s.mut == mutWatchdogSlow {
+	if n.s.mutation == mutWatchdogSlow {
 		timeout *= 3
 	}
 	n.s.at(n.watchdog.fed+timeout+n.watchdog.late, nil, func() {

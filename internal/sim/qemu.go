@@ -27,7 +27,7 @@ type qemu struct {
 	incoming     bool
 	peer         *qemu // the other side of a migration
 	migrationSeq int   // counts migrations, so that events of an earlier one are ignored
-	fresh        bool  // it has just booted
+	justBooted   bool  // it has just booted
 	memoryOf     *qemu // the process whose memory it received
 	wasRunning   bool  // it was running when the migration began
 	slowCopy     bool
@@ -75,7 +75,7 @@ func (n *node) launch(g *guest, incoming bool) (*qemu, startError) {
 		g.failStarts--
 		s.count(faultStartFails)
 		return nil, startFailed
-	case !incoming && g.storage.locks && g.locked != nil && g.locked.proc.up:
+	case !incoming && g.storage.locks && g.lockHolder != nil && g.lockHolder.proc.up:
 		return nil, startLocked
 	}
 	if g.isContainer() && incoming {
@@ -84,7 +84,7 @@ func (n *node) launch(g *guest, incoming bool) (*qemu, startError) {
 	s.processes++
 	q := &qemu{
 		n: n, g: g, number: s.processes, started: s.now, cg: cg, incoming: incoming, awaitsMigration: incoming,
-		fresh: !incoming,
+		justBooted: !incoming,
 	}
 	q.proc.begin()
 	q.state = "inmigrate"
@@ -116,7 +116,7 @@ const (
 // open opens and locks the images.
 func (q *qemu) open() {
 	q.imagesOpen = true
-	q.g.locked = q
+	q.g.lockHolder = q
 }
 
 // run lets the guest run.
@@ -196,8 +196,8 @@ func (q *qemu) applyExit(unclean bool) {
 	wrote := q.writes()
 	q.proc.end()
 	q.imagesOpen = false
-	if q.g.locked == q {
-		q.g.locked = nil
+	if q.g.lockHolder == q {
+		q.g.lockHolder = nil
 	}
 	for i, o := range q.g.qemus {
 		if o == q {
@@ -309,8 +309,8 @@ func (q *qemu) finish(seq int) {
 	}
 	q.migrationStatus, q.state = "completed", "postmigrate"
 	q.imagesOpen = false
-	if q.g.locked == q {
-		q.g.locked = nil
+	if q.g.lockHolder == q {
+		q.g.lockHolder = nil
 	}
 	q.notify(migrate.Migration{Status: "completed"})
 	s.reachPhase(q, phaseCompleted)
@@ -400,7 +400,7 @@ func (q *qemu) cont() bool {
 	if q.state == "inmigrate" {
 		return false
 	}
-	if g := q.g; !q.imagesOpen && g.storage.locks && g.locked != nil && g.locked != q && g.locked.proc.up {
+	if g := q.g; !q.imagesOpen && g.storage.locks && g.lockHolder != nil && g.lockHolder != q && g.lockHolder.proc.up {
 		return false
 	}
 	q.open()

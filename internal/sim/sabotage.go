@@ -94,8 +94,9 @@ func (s *sim) requestMove(n *node, g *guest, c ha.Command) {
 	}
 }
 
-// sabotaged reports whether an injected fault makes the action fail. If so, it also reports the failure to done.
-func (a *agent) sabotaged(machine string, act ha.Action, done func(int64, error)) bool {
+// injectActionFailure reports whether an injected fault makes the action fail. If so, it also reports the failure to
+// done.
+func (a *agent) injectActionFailure(machine string, act ha.Action, done func(int64, error)) bool {
 	s, f := a.s, a.s.sabotaged
 	if f == nil || f.action != fmt.Sprintf("%T", act) {
 		return false

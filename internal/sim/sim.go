@@ -72,7 +72,7 @@ type sim struct {
 	store      *store
 	check      *checks
 	plan       Plan
-	mut        mutation
+	mutation   mutation
 	fencing    bool // heartbeats and BMCs are configured
 	contacts   []contact
 	mode       ha.Mode // the users' request, which is written as soon as the store allows
@@ -103,7 +103,7 @@ func Run(o Options) Result {
 	s := newSim(o)
 	if strings.HasPrefix(o.Mutation, SyncPrefix) {
 		s.result.Length, s.result.Placement = syncRunEnd, ""
-		s.result.Violation = runSync(o.Seed, s.mut, o.Trace, s.result.Injected)
+		s.result.Violation = runSync(o.Seed, s.mutation, o.Trace, s.result.Injected)
 		return s.result
 	}
 	s.run()
@@ -126,7 +126,7 @@ func newSim(o Options) *sim {
 	}
 	for _, m := range Mutations() {
 		if m.Name == o.Mutation {
-			s.mut = m.is
+			s.mutation = m.is
 		}
 	}
 	s.result = Result{Seed: o.Seed, Length: s.end, Injected: map[Kind]int{}}

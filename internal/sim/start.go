@@ -40,7 +40,7 @@ func (a *agent) readOwnership(id model.VMID, done func(ownership, error)) {
 			done(o, rep.err)
 			return
 		}
-		if rep.rec.mod == 0 && a.s.mut != mutStartWithoutConfig {
+		if rep.rec.mod == 0 && a.s.mutation != mutStartWithoutConfig {
 			done(o, model.ErrNotFound)
 			return
 		}
@@ -184,7 +184,7 @@ func (a *agent) exec(g *guest, protect, incoming bool, done func(error)) {
 
 // prepareGroup creates a guest's cgroup, through the guard if protect is set.
 func (a *agent) prepareGroup(g *guest, protect bool, at leaseState, done func(error)) {
-	if protect && a.s.mut != mutStartUnguarded {
+	if protect && a.s.mutation != mutStartUnguarded {
 		a.registerWithGuard(g, at, done)
 		return
 	}
@@ -212,14 +212,14 @@ func (a *agent) registerWithGuard(g *guest, at leaseState, done func(error)) {
 		return
 	}
 	gr := lease.Group{Name: g.id.String(), Cgroup: g.id.String(), Epoch: at.epoch, OnDeadline: lease.FreezeGroup}
-	if g.storage.lateWrites && a.s.mut != mutLateWritesFreeze {
+	if g.storage.lateWrites && a.s.mutation != mutLateWritesFreeze {
 		gr.OnDeadline, gr.BlockNetwork = lease.ResetMachine, g.storage.userSpace
 	}
 	gr.FenceMarkers = append(gr.FenceMarkers, g.storage.name)
 	a.callGuard(guardDeadline, func(d *guardDaemon, reply func(error)) {
 		reply(d.protect(gr))
 	}, func(err error) {
-		if a.s.mut == mutStartUnconfirmed {
+		if a.s.mutation == mutStartUnconfirmed {
 			err = nil
 			a.node.makeGroup(gr.Name)
 		}

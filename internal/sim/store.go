@@ -20,7 +20,7 @@ type cond struct {
 	mod int64
 }
 
-// anyRevision makes a comparison hold always. Mutations use it.
+// anyRevision makes a comparison hold always. Mutations, the deliberate bugs that the simulator must detect, use it.
 const anyRevision = -1
 
 type op struct {
@@ -43,7 +43,7 @@ type store struct {
 	log        []change
 	leader     *node // nil while there is none
 	term       int
-	voting     bool       // an election is in progress
+	electing   bool       // an election is in progress
 	undecided  []*request // proposals of a leader that lost its majority; each may still be committed
 	slow       time.Duration
 	duplicates int // the number of proposals that will arrive twice
@@ -123,12 +123,12 @@ func (st *store) topologyChanged() {
 
 // elect chooses a leader after a delay, if any node has a majority.
 func (st *store) elect() {
-	if st.voting {
+	if st.electing {
 		return
 	}
-	st.voting = true
+	st.electing = true
 	st.s.after(st.s.rng.between(minElectionTime, maxElectionTime), nil, func() {
-		st.voting = false
+		st.electing = false
 		first := st.s.rng.n(len(st.s.nodes))
 		for i := range st.s.nodes {
 			n := st.s.nodes[(first+i)%len(st.s.nodes)]
@@ -202,7 +202,7 @@ func (st *store) submit(r *request) {
 	if r.deadline == 0 {
 		r.deadline, r.sent = s.now+requestDeadline, s.now
 	}
-	if s.now >= r.deadline && st.slow > 0 && st.quorate(n) && s.mut != mutLateAnswerDropped {
+	if s.now >= r.deadline && st.slow > 0 && st.quorate(n) && s.mutation != mutLateAnswerDropped {
 		r.deadline = min(s.now+attemptTime, r.sent+leaderDeadline)
 	}
 	if s.now >= r.deadline {
@@ -271,7 +271,7 @@ func (st *store) arrive(r *request, term int) {
 		st.retry(r, attemptTime)
 		return
 	}
-	if s.mut == mutLateAnswerDropped && (s.now > r.deadline || r.read == "" && st.slow > attemptTime) {
+	if s.mutation == mutLateAnswerDropped && (s.now > r.deadline || r.read == "" && st.slow > attemptTime) {
 		st.retry(r, 0)
 		return
 	}

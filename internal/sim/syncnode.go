@@ -75,7 +75,7 @@ type syncVM struct {
 	// the replica was never complete, so a resync copies all blocks instead of the dirty ones
 	full   bool
 	halt   func()         // if set, the guest only flushes, and then calls it
-	intent time.Duration  // identifies its migration in progress, or 0
+	intent time.Duration  // identifies its migration in progress, like the migration's record in the store, or 0
 	exit   replica.Result // "" while it runs
 	// attached tells a restarted agent that it may rejoin the replica without a resync. starting keeps the guest
 	// paused. unwritten means that the relay has not acknowledged any write yet.
@@ -146,7 +146,7 @@ func (n *syncNode) reconcile() {
 	n.read(func(s syncStore, ok bool) {
 		switch {
 		case !ok:
-		case n.deposed && !w.unlucky(60):
+		case n.deposed && !w.injectsFault(60):
 			w.trace(n.name, "learns that it was deposed")
 			n.exit(replica.Crashed)
 			n.stopAgent()
@@ -156,7 +156,7 @@ func (n *syncNode) reconcile() {
 			if n.fallback != nil && s.revision == w.revision && !replica.NeedsFallback(s.record, n.name) {
 				n.fallback = nil // the node's lock prevents a new fallback snapshot between the read and this deletion
 			}
-			if n.lossy && !n.isReplica && n.replaceable() && !w.unlucky(90) {
+			if n.lossy && !n.isReplica && n.replaceable() && !w.injectsFault(90) {
 				w.count(n, "disks-freed")
 				n.recreate()
 			}
@@ -169,8 +169,8 @@ func (n *syncNode) reconcile() {
 			}, func(bool) {})
 		case migration != 0 && s.intent != migration:
 			v.intent, v.halt = 0, nil
-		case n.vm == nil && n.step == "" && !n.locked && !w.unlucky(50):
-			n.start(w.unlucky(20))
+		case n.vm == nil && n.step == "" && !n.locked && !w.injectsFault(50):
+			n.start(w.injectsFault(20))
 		}
 		w.after(w.rng.between(0, syncTimeout), &n.agent, n.reconcile)
 	})
@@ -419,7 +419,7 @@ func (n *syncNode) linked() bool {
 func (n *syncNode) send(v *syncVM, block, write int, then func(ok bool)) {
 	w, p, c, earlier, applied := n.w, n.peer, v.conn, n.w.flushed, false
 	requestDelay, responseDelay := w.rng.between(0, 20*time.Millisecond), w.rng.between(0, 10*time.Millisecond)
-	if w.unlucky(1) {
+	if w.injectsFault(1) {
 		requestDelay = w.rng.between(0, syncSlowest)
 	}
 	w.after(requestDelay, nil, func() {

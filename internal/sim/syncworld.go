@@ -136,12 +136,14 @@ func (w *syncWorld) count(n *syncNode, k Kind) {
 	w.trace(n.name, "%s", k)
 }
 
-// unlucky returns true with a probability of percent until the faults end.
-func (w *syncWorld) unlucky(percent int) bool { return w.now < syncFaultsEnd && w.rng.chance(percent) }
+// injectsFault returns true with a probability of percent until the faults end.
+func (w *syncWorld) injectsFault(percent int) bool {
+	return w.now < syncFaultsEnd && w.rng.chance(percent)
+}
 
 // latency is usually short, and long in slowPercent of all cases.
 func (w *syncWorld) latency(slowPercent int) time.Duration {
-	if w.unlucky(slowPercent) {
+	if w.injectsFault(slowPercent) {
 		return w.rng.between(0, syncSlowest)
 	}
 	return w.rng.between(0, 10*time.Millisecond)
@@ -159,11 +161,11 @@ func (w *syncWorld) unix() int64 { return 1 + int64(w.now/time.Second) }
 func (n *syncNode) request(txn func() bool, then func(ok bool)) {
 	w, ok := n.w, false
 	requestDelay, responseDelay := w.latency(8), w.latency(4)
-	lost := n.isolated > 0 || w.unlucky(3)
+	lost := n.isolated > 0 || w.injectsFault(3)
 	if !lost {
 		w.after(requestDelay, nil, func() { ok = txn() })
 	}
-	if lost || requestDelay+responseDelay > syncTimeout || w.unlucky(3) {
+	if lost || requestDelay+responseDelay > syncTimeout || w.injectsFault(3) {
 		w.after(syncTimeout, &n.agent, func() { then(false) })
 		return
 	}

@@ -287,15 +287,15 @@ func (a *agent) memberView(r *nodeRecord) ha.Member {
 	m.SinceRenewal, _ = a.observer.SinceRenewal(r.name, now)
 	m.SinceRenewal = min(m.SinceRenewal, present)
 	// The observer is asked only if it could allow a takeover, which avoids formatting its reason.
-	if live.Fenced || live.CleanShutdown || m.SinceRenewal >= a.s.params.SuspectAfter() || a.s.mut == mutNoWait {
+	if live.Fenced || live.CleanShutdown || m.SinceRenewal >= a.s.params.SuspectAfter() || a.s.mutation == mutNoWait {
 		v := a.observer.CheckTakeover(r.name, now)
 		m.TakeoverAllowed, m.Why = v.TakeoverAllowed, v.Reason
-		if a.s.mut == mutNoWait && m.SinceRenewal >= a.s.params.SuspectAfter() {
+		if a.s.mutation == mutNoWait && m.SinceRenewal >= a.s.params.SuspectAfter() {
 			m.TakeoverAllowed = true
 		}
 		m.LiveRevision = v.Revision
 	}
-	if a.s.mut == mutShutdownExcused && a.wronglyExempts(r) {
+	if a.s.mutation == mutShutdownExcused && a.wronglyExempts(r) {
 		m.SinceRenewal = 0
 	}
 	if a.s.scenario != nil {

@@ -85,9 +85,9 @@ func (f *findings) member(m Member, checked []Node) {
 func (f *findings) fencing(c Cluster) {
 	for _, m := range c.Fencing {
 		switch m.Grade {
-		case "worthless":
+		case "worthless": // the method is unusable
 			f.add(m.Node, BMCFails, "%s: %s", m.Method, m.Reason)
-		case "untried":
+		case "untried": // its current configuration has had no fence test
 			f.add(m.Node, BMCUntested, "%s", m.Method)
 		}
 	}
@@ -147,7 +147,8 @@ func (f *findings) replicas(all []Replica) {
 	}
 }
 
-func (f *findings) setAside(n Node) {
+// setAsideDisks reports the old disks that a node keeps after their guests have failed over to a replica.
+func (f *findings) setAsideDisks(n Node) {
 	for _, v := range n.SetAside {
 		f.add(n.Name, DiskSetAside, "%s (%s, uses %s); 'sauh storage free %[1]s --node %[4]s' deletes it",
 			v.ID, units.FormatBytes(v.Size), units.FormatBytes(v.Used), n.Name)
@@ -214,7 +215,7 @@ type pair struct {
 // paths evaluates the connections between nodes. All other nodes see one node's fault, but it is reported once.
 func (f *findings) paths(nodes []Node) {
 	for _, network := range []string{Management, ClusterNetwork} {
-		var down, short, slow []pair
+		var down, mtuTooSmall, slow []pair
 		for _, n := range nodes {
 			for _, p := range n.Paths {
 				switch of := (pair{a: n.Name, b: p.To}); {
@@ -223,7 +224,7 @@ func (f *findings) paths(nodes []Node) {
 					down = append(down, of)
 				case p.LargestReply < p.MTU:
 					of.what = describeMTULoss(p)
-					short = append(short, of)
+					mtuTooSmall = append(mtuTooSmall, of)
 				case p.RoundTrip > slowPath:
 					of.what = ": " + round(p.RoundTrip).String() + " round trip"
 					slow = append(slow, of)
@@ -231,7 +232,7 @@ func (f *findings) paths(nodes []Node) {
 			}
 		}
 		f.attribute(PathDown, network, down)
-		f.attribute(PathMTU, network, short)
+		f.attribute(PathMTU, network, mtuTooSmall)
 		f.attribute(PathSlow, network, slow)
 	}
 }
@@ -260,8 +261,8 @@ func (f *findings) attribute(c Code, network string, pairs []pair) {
 		}
 		names := slices.Sorted(maps.Keys(others))
 		worst := slices.MaxFunc(names, func(a, b string) int { return cmp.Compare(len(others[a]), len(others[b])) })
-		with := others[worst]
-		slices.Sort(with)
+		peers := others[worst]
+		slices.Sort(peers)
 		what := ""
 		pairs = slices.DeleteFunc(pairs, func(p pair) bool {
 			in := p.a == worst || p.b == worst
@@ -270,6 +271,6 @@ func (f *findings) attribute(c Code, network string, pairs []pair) {
 			}
 			return in
 		})
-		f.add(worst, c, "between %s and %s on the %s network%s", worst, enumerate(with), network, what)
+		f.add(worst, c, "between %s and %s on the %s network%s", worst, enumerate(peers), network, what)
 	}
 }

@@ -53,7 +53,7 @@ func Evaluate(f Facts) []Finding {
 		out.network(n)
 		out.disks(n)
 		out.guests(n)
-		out.setAside(n)
+		out.setAsideDisks(n)
 		out.certificates(n, f.Now)
 	}
 	if len(f.Nodes) > 0 && !slices.ContainsFunc(f.Nodes, func(n Node) bool { return !n.Lab }) {
@@ -65,9 +65,9 @@ func Evaluate(f Facts) []Finding {
 // downgradeForLab turns into notes the warnings about features that the nodes of a lab (a simulated cluster on one
 // host) cannot have.
 func (f findings) downgradeForLab() {
-	usual := []Code{ClockUnsynchronized, DNSUnresponsive, KVMMissing, VhostMissing, GuardWeak, AppArmorMissing}
+	expectedInLab := []Code{ClockUnsynchronized, DNSUnresponsive, KVMMissing, VhostMissing, GuardWeak, AppArmorMissing}
 	for i := range f {
-		if slices.Contains(usual, f[i].Code) {
+		if slices.Contains(expectedInLab, f[i].Code) {
 			f[i].Severity, f[i].Remedy = Note, "This is usual in a lab, and needs no action there."
 		}
 	}

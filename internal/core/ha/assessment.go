@@ -38,7 +38,9 @@ func (p Assessment) Node(name string) NodeAssessment {
 	if n == nil {
 		return NodeAssessment{}
 	}
-	return NodeAssessment{p.d.state(n), n.excluded, n.leaving, n.frozen, n.shutdown, n.disarm, n.quarantined}
+	return NodeAssessment{
+		p.d.state(n), n.ineligibleReason, n.drainReason, n.frozen, n.shutdown, n.disarm, n.quarantined,
+	}
 }
 
 // Cluster returns the input for planning node failures. A node that accepts no guests counts as in maintenance, and the
@@ -46,7 +48,7 @@ func (p Assessment) Node(name string) NodeAssessment {
 func (p Assessment) Cluster() place.Cluster {
 	c := p.d.cluster()
 	for i := range c.Nodes {
-		if n := &c.Nodes[i]; n.State == place.Online && p.d.nodes[n.Name].excluded != "" {
+		if n := &c.Nodes[i]; n.State == place.Online && p.d.nodes[n.Name].ineligibleReason != "" {
 			n.State = place.Maintenance
 		}
 	}

@@ -9,9 +9,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// fenceProgress is what the manager has learned about a node from its fence devices.
+// fenceProgress is what the manager has learned about a node from its fence devices. The goal is a proof that the node
+// can no longer write: a confirmed power-off, or a blocklist entry on the storage.
 type fenceProgress struct {
-	revision    int64         // of the liveness record that the results refer to
+	revision    int64         // of the node's lease record that the results refer to
 	renewed     bool          // lastRenewal is known
 	lastRenewal time.Duration // when the last renewal arrived here
 	lastContact time.Duration // time of the last sign of life, which voids older results
@@ -20,19 +21,19 @@ type fenceProgress struct {
 
 // methodState holds the requests to one fence method and their results.
 type methodState struct {
-	queriedAt     time.Duration // when the last query was issued
-	next          time.Duration // earliest time of the next query
-	failures      int           // consecutive failed queries
-	errorClass    string        // their common ErrorClass
-	off           bool          // the node has read as off since offAt
-	offAt         time.Duration // when the first "off" arrived
-	offQueriedAt  time.Duration // when the query for it was issued
-	triggeredAt   time.Duration // when TriggerFence was last issued
-	triggered     bool          // TriggerFence succeeded
-	triggerFailed bool          // TriggerFence failed
-	proved        bool          // the results amount to a proof
-	since         time.Duration // start of the proof
-	guests        []model.VMID  // the guests that a blocklist proof covers
+	queriedAt      time.Duration // when the last query was issued
+	next           time.Duration // earliest time of the next query
+	failures       int           // consecutive failed queries
+	errorClass     string        // their common ErrorClass
+	off            bool          // the node has read as off since offAt
+	offAt          time.Duration // when the first "off" arrived
+	offQueriedAt   time.Duration // when the query for it was issued
+	triggeredAt    time.Duration // when TriggerFence was last issued
+	triggered      bool          // TriggerFence succeeded
+	triggerFailed  bool          // TriggerFence failed
+	fenceConfirmed bool          // the results prove that the node cannot write
+	since          time.Duration // start of the proof
+	guests         []model.VMID  // the guests that a blocklist proof covers
 }
 
 func (q *fenceProgress) of(method string) *methodState {
@@ -96,8 +97,8 @@ func (t *methodState) invalidate(lastContact time.Duration) {
 	if t.off && lastContact > t.offQueriedAt {
 		t.off = false
 	}
-	if t.proved && lastContact > t.since {
-		t.proved = false
+	if t.fenceConfirmed && lastContact > t.since {
+		t.fenceConfirmed = false
 	}
 	if lastContact > t.queriedAt && t.failures > 0 {
 		t.failures, t.next = 0, 0 // a new outage
@@ -107,9 +108,9 @@ func (t *methodState) invalidate(lastContact time.Duration) {
 	}
 }
 
-// onFenceResult records a result, and returns the time of the next query. proved means that the result is a proof,
-// unless a sign of life that is not in the view yet voids it.
-func (s *State) onFenceResult(now time.Duration, ev FenceResult) (next time.Duration, proved bool) {
+// onFenceResult records a result, and returns the time of the next query. fenceConfirmed means that the result is a
+// proof, unless a sign of life that is not in the view yet voids it.
+func (s *State) onFenceResult(now time.Duration, ev FenceResult) (next time.Duration, fenceConfirmed bool) {
 	switch a := ev.Action.(type) {
 	case QueryPower:
 		if q := s.fenceProgress[a.Node]; q != nil {
@@ -117,7 +118,7 @@ func (s *State) onFenceResult(now time.Duration, ev FenceResult) (next time.Dura
 		}
 	case TriggerFence:
 		if t := s.onTriggered(a); t != nil && a.Blocklist && len(ev.Guests) > 0 {
-			t.proved, t.since, t.guests = true, t.triggeredAt, ev.Guests
+			t.fenceConfirmed, t.since, t.guests = true, t.triggeredAt, ev.Guests
 			return 0, true
 		}
 	}
@@ -127,7 +128,7 @@ func (s *State) onFenceResult(now time.Duration, ev FenceResult) (next time.Dura
 // onPowerState records a power state. Being off for Params.ConfirmOff is a proof.
 func (s *State) onPowerState(
 	now time.Duration, q *fenceProgress, t *methodState, ev FenceResult,
-) (next time.Duration, proved bool) {
+) (next time.Duration, fenceConfirmed bool) {
 	t.next, t.failures = now+s.p.QueryInterval, 0
 	switch {
 	case !ev.Off || q.lastContact > t.queriedAt:
@@ -136,12 +137,12 @@ func (s *State) onPowerState(
 		if !t.off {
 			t.off, t.offAt, t.offQueriedAt = true, now, t.queriedAt
 		}
-		t.proved, t.since = true, t.offQueriedAt
+		t.fenceConfirmed, t.since = true, t.offQueriedAt
 	case !t.off:
 		t.off, t.offAt, t.offQueriedAt = true, now, t.queriedAt
 		t.next = now + max(s.p.QueryInterval, s.p.ConfirmOff)
 	}
-	return t.next, t.proved
+	return t.next, t.fenceConfirmed
 }
 
 // fenceFailed records a failed query or trigger. A trigger that the agent declined to send does not count against the
@@ -216,7 +217,7 @@ func (d *decision) proof(n *node) (best fenceProof, blocklisted []model.VMID) {
 	}
 	for _, m := range n.Fencing {
 		t := q.methods[m.Name]
-		if t == nil || !t.proved || !m.Usable {
+		if t == nil || !t.fenceConfirmed || !m.Usable {
 			continue
 		}
 		if best.method == "" || best.blocklist && !m.Blocklist {
@@ -245,11 +246,12 @@ func (d *decision) queryFenceDevices(p plan) {
 			}
 			continue
 		}
-		// An unguarded node has a guest that self-fencing does not stop, so only a power-off allows its recovery.
+		// An unguarded node has a guest that self-fencing does not stop, so only a power-off allows its recovery. A
+		// non-empty Covers means that the node is fenced for only some of its guests.
 		if n.powerOff || n.TakeoverAllowed && !p.unguarded[name] && n.Live.Covers == "" {
 			continue
 		}
-		d.queryFenceDevicesOf(n, q, p.lost[name])
+		d.queryFenceDevicesOf(n, q, p.awaitingFence[name])
 	}
 }
 
@@ -270,7 +272,7 @@ func (d *decision) queryFenceDevicesOf(n *node, q *fenceProgress, lost []recover
 				t.triggeredAt = d.now
 			}
 		}
-		if m.Blocklist || t.proved {
+		if m.Blocklist || t.fenceConfirmed {
 			continue
 		}
 		if d.now < t.next {
@@ -317,7 +319,7 @@ func (d *decision) earlierMethodsExhausted(n *node, q *fenceProgress, m FenceMet
 			continue
 		}
 		t := q.of(first.Name)
-		enough := !first.Blocklist || !t.proved ||
+		enough := !first.Blocklist || !t.fenceConfirmed ||
 			!slices.ContainsFunc(lost, func(g recoveryChoice) bool { return !slices.Contains(t.guests, g.guest.VMID) })
 		if !t.triggerFailed && enough {
 			return false

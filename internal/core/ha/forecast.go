@@ -68,7 +68,7 @@ func ForecastFailure(self string, params Params, v View, nodes []string) []Forec
 	}
 	plan := d.plan()
 	planned := map[model.VMID]recoveryChoice{}
-	for _, pl := range slices.Concat(plan.fenced, plan.stuck) {
+	for _, pl := range slices.Concat(plan.readyToRecover, plan.unrecoverable) {
 		planned[pl.guest.VMID] = pl
 	}
 	var out []Forecast

@@ -9,30 +9,31 @@ import (
 
 // guestState is what the worker remembers about a guest.
 type guestState struct {
-	state           pveconf.HAState // the requested state; a change resets the counters and delays
-	attempts        int             // starts since the guest last ran stably
-	failures        int             // exits and failed actions since then
-	notBefore       time.Duration   // earliest time of the next action
-	storageBackoff  bool            // that delay is due to a storage, and does not apply to a handover
-	storageFailures int             // consecutive starts that failed because of a storage
-	storageFailedAt time.Duration   // time of the first of them
-	running         bool            // the guest was started or seen running
-	since           time.Duration   // when running was set
-	hasProcess      bool            // its process existed at the last step
-	hasExited       bool            // it had a process here, which has exited
-	exitedAt        time.Duration   // time of that exit
-	locked          bool            // the last start failed because of a lock
-	lockedAt        time.Duration   // when the lock was first seen
-	uncounted       bool            // the latest failures did not count against the guest
-	uncountedSince  time.Duration   // time of the first of them
-	stale           bool            // an action has completed, and the view does not reflect it yet
-	message         string          // the last event, for the status
-	err             bool            // message is an error
-	unreported      int             // failed starts that are not in the status yet
-	reporting       int             // how many of them the pending status write includes
-	stops           int             // consecutive failed stops
-	streak          failureStreak   // the latest failures of one action
-	postponed       bool            // message describes a failure that does not count against the guest
+	state     pveconf.HAState // the requested state; a change resets the counters and delays
+	attempts  int             // starts since the guest last ran stably
+	failures  int             // exits and failed actions since then
+	notBefore time.Duration   // earliest time of the next action
+	// that delay is due to a storage, and does not apply to reassigning the guest to another node
+	storageBackoff  bool
+	storageFailures int           // consecutive starts that failed because of a storage
+	storageFailedAt time.Duration // time of the first of them
+	running         bool          // the guest was started or seen running
+	since           time.Duration // when running was set
+	hasProcess      bool          // its process existed at the last step
+	hasExited       bool          // it had a process here, which has exited
+	exitedAt        time.Duration // time of that exit
+	locked          bool          // the last start failed because of a lock
+	lockedAt        time.Duration // when the lock was first seen
+	uncounted       bool          // the latest failures did not count against the guest
+	uncountedSince  time.Duration // time of the first of them
+	stale           bool          // an action has completed, and the view does not reflect it yet
+	message         string        // the last event, for the status
+	err             bool          // message is an error
+	unreported      int           // failed starts that are not in the status yet
+	reporting       int           // how many of them the pending status write includes
+	stops           int           // consecutive failed stops
+	streak          failureStreak // the latest failures of one action
+	postponed       bool          // message describes a failure that does not count against the guest
 	// moveError is why the move requested by the status of revision moveRevision has failed, or "".
 	moveError        string
 	moveRevision     int64
@@ -118,8 +119,8 @@ func (t *guestState) exited(now time.Duration, p Params, kind string) {
 	t.fail(now, p)
 }
 
-// subject returns the guest of a worker action that uses the guest's key.
-func subject(a Action) (model.VMID, bool) {
+// actionGuest returns the guest that a worker action operates on. Status writes do not count.
+func actionGuest(a Action) (model.VMID, bool) {
 	switch a := a.(type) {
 	case Start:
 		return a.VMID, true

@@ -34,7 +34,8 @@ func (p Assessment) chooseTarget(g Guest, storages []string, refused map[string]
 		r.Storages = storages
 	}
 	var verdicts []place.Verdict
-	// A node that has not confirmed the guest's storages is the last resort: the migration checks them itself.
+	// A node whose probes have not confirmed access to the guest's storages is the last resort: the migration checks
+	// them itself.
 	for _, avoid := range []map[string]string{pl.avoidFor(g), pl.avoid} {
 		r.Exclude = maps.Clone(avoid)
 		maps.Copy(r.Exclude, refused)
@@ -83,7 +84,7 @@ func (p Assessment) NoLive(id model.VMID) string {
 // Restarts reports whether a command would stop a running guest, and start it on the target.
 func (p Assessment) Restarts(id model.VMID, kind CommandKind) bool {
 	g := p.guest(id)
-	return p.d.view.Statuses[id].State == StatusStarted && (kind == CommandRelocate || !g.live())
+	return p.d.view.Statuses[id].State == StatusStarted && (kind == CommandRelocate || !g.canLiveMigrate())
 }
 
 // DelaysShutdown reports whether a node's shutdown would wait indefinitely for a guest that HA cannot move.

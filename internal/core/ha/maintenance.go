@@ -73,17 +73,18 @@ func (p Assessment) departure(g *Guest, m place.Move) Departure {
 	return d
 }
 
-// acceptsFallback reports whether maintenance mode is the only reason why a node accepts no guests, so that sendBack
-// may return a guest to it.
-func (n *node) acceptsFallback() bool {
+// onlyInMaintenance reports whether maintenance mode is the only reason why a node accepts no guests, so that
+// returnToMaintenanceNode may return a guest to it.
+func (n *node) onlyInMaintenance() bool {
 	return n != nil && n.Request.Maintenance && n.shutdown == "" && n.disarm == Armed
 }
 
-// sendBack returns a guest to the node that it left for maintenance, if it has failed to start everywhere else. This
-// manager then leaves it there for the rest of that maintenance, because each further attempt would be an outage.
-func (d *decision) sendBack(g *Guest, next Status) bool {
+// returnToMaintenanceNode returns a guest to the node that it left for maintenance (Status.Home), if it has failed to
+// start everywhere else. This manager then leaves it there for the rest of that maintenance, because each further
+// attempt would be an outage.
+func (d *decision) returnToMaintenanceNode(g *Guest, next Status) bool {
 	home := d.nodes[next.Home]
-	if !home.acceptsFallback() || !home.online(d.p) || len(home.lostStorages(g)) > 0 ||
+	if !home.onlyInMaintenance() || !home.online(d.p) || len(home.lostStorages(g)) > 0 ||
 		slices.Contains(next.Tried, home.Name) ||
 		g.needsLocal() || g.Lock != "" {
 		return false
@@ -92,6 +93,6 @@ func (d *decision) sendBack(g *Guest, next Status) bool {
 	next.Reason = "returning to " + home.Name + " despite maintenance mode, because it failed to start on " + g.Node +
 		": " + next.Reason
 	d.setStatus(*g, next, 0)
-	d.sentBack[g.VMID] = home.Name
+	d.returnedToMaintenanceNode[g.VMID] = home.Name
 	return true
 }

@@ -15,18 +15,19 @@ type State struct {
 	self          string
 	p             Params
 	view          View
-	seen          time.Duration // when view arrived
+	viewArrivedAt time.Duration // when view arrived
 	ready         bool          // a view has arrived
 	tracker       actionTracker
-	next          time.Duration // the last wake, 0 for none
-	wasActive     bool          // this is the active manager
-	since         time.Duration // when it became active
-	fenceProgress map[string]*fenceProgress
-	waits         map[model.VMID]wait
-	moveAttempts  map[model.VMID]moveAttempts
-	sentBack      map[model.VMID]string // see sendBack
-	balancer      place.Balancer
-	storageLosses map[storageLoss]lossState
+	// time of the last requested Wake (the timer for the next evaluation), 0 for none
+	nextWake                  time.Duration
+	wasActive                 bool          // this was the active manager at the last evaluation
+	activeSince               time.Duration // when it became active
+	fenceProgress             map[string]*fenceProgress
+	waits                     map[model.VMID]wait
+	moveAttempts              map[model.VMID]moveAttempts
+	returnedToMaintenanceNode map[model.VMID]string // see returnToMaintenanceNode
+	balancer                  place.Balancer
+	storageLosses             map[storageLoss]lossState
 }
 
 // moveAttempts counts this manager's requests to move a guest off node, and has the time of the last one.
@@ -47,7 +48,7 @@ func New(self string, p Params) State {
 	return State{
 		self: self, p: p, tracker: newActionTracker(), fenceProgress: make(map[string]*fenceProgress),
 		waits: make(map[model.VMID]wait), moveAttempts: make(map[model.VMID]moveAttempts),
-		sentBack: make(map[model.VMID]string),
+		returnedToMaintenanceNode: make(map[model.VMID]string),
 	}
 }
 
@@ -61,7 +62,7 @@ func (s State) Active() bool {
 func (s State) Step(now time.Duration, ev Event) (State, []Action) {
 	switch ev := ev.(type) {
 	case View:
-		s.view, s.seen, s.ready = ev, now, true
+		s.view, s.viewArrivedAt, s.ready = ev, now, true
 		s.tracker.caughtUp(ev.Revision)
 		s.trackLiveness(now)
 	case ActionDone:
@@ -75,24 +76,24 @@ func (s State) Step(now time.Duration, ev Event) (State, []Action) {
 		case TriggerFence:
 			s.onTriggered(a)
 		}
-		return s, s.wakeAgain(0) // the effect arrives with a view
+		return s, s.rearmTimer(0) // the action's effect shows in a later view
 	case FenceResult:
 		s.tracker.done(ActionDone{Action: ev.Action})
-		next, proved := s.onFenceResult(now, ev)
-		if proved {
+		next, fenceConfirmed := s.onFenceResult(now, ev)
+		if fenceConfirmed {
 			return s, s.requestView(now)
 		}
-		return s, s.wakeAgain(next)
+		return s, s.rearmTimer(next)
 	case ActionFailed:
 		retry := s.tracker.failed(now, ev, s.p)
 		s.fenceFailed(now, ev)
-		return s, s.wakeAgain(retry)
+		return s, s.rearmTimer(retry)
 	}
 	actions := s.decide(now)
-	s.next = 0
+	s.nextWake = 0
 	if n := len(actions); n > 0 {
 		if w, ok := actions[n-1].(Wake); ok {
-			s.next = w.At
+			s.nextWake = w.At
 		}
 	}
 	return s, actions
@@ -101,19 +102,20 @@ func (s State) Step(now time.Duration, ev Event) (State, []Action) {
 // requestView asks for a fresh view at once. The previous view must not be used: if this agent has been paused since
 // then, all nodes would appear dead.
 func (s *State) requestView(now time.Duration) []Action {
-	s.next = max(now, 1)
-	return s.wakeAgain(0)
+	s.nextWake = max(now, 1)
+	return s.rearmTimer(0)
 }
 
-// wakeAgain repeats the last wake, or requests an earlier one.
-func (s *State) wakeAgain(at time.Duration) []Action {
-	if at > 0 && (s.next == 0 || at < s.next) {
-		s.next = at
+// rearmTimer repeats the last Wake action, or requests an earlier one if at is not 0. A Step that returns no Wake would
+// cancel the timer.
+func (s *State) rearmTimer(at time.Duration) []Action {
+	if at > 0 && (s.nextWake == 0 || at < s.nextWake) {
+		s.nextWake = at
 	}
-	if s.next == 0 || !s.ready {
+	if s.nextWake == 0 || !s.ready {
 		return nil
 	}
-	return []Action{Wake{s.next}}
+	return []Action{Wake{s.nextWake}}
 }
 
 // decide evaluates the whole view and returns the actions that are not already pending.
@@ -132,7 +134,7 @@ func (s *State) decide(now time.Duration) []Action {
 	}
 	active := s.Active()
 	if active && !s.wasActive {
-		s.since = now
+		s.activeSince = now
 	}
 	s.wasActive = active
 	if active {
@@ -150,8 +152,8 @@ type decision struct {
 	out   outbox
 	nodes map[string]*node
 	names []string // of nodes, in the view's order
-	// moves counts the guests that are moving to or from each node. moving has the SIDs of those that were moving when
-	// the evaluation began. infoWrites counts the purely informative statuses written.
+	// moves counts the guests that are moving to or from each node. moving has the SIDs (resource IDs, such as vm:100)
+	// of those that were moving when the evaluation began. infoWrites counts the purely informative statuses written.
 	moves        map[string]int
 	moving       map[string]bool
 	infoWrites   int
@@ -159,7 +161,8 @@ type decision struct {
 	replicaCache map[string][]string // cache of replicaStorages; nil until it is needed
 }
 
-// selfUsable reports whether this node is registered, and is neither fenced nor shut down.
+// selfUsable reports whether this node has a liveness record (its lease record in the store), and is neither fenced nor
+// shut down.
 func (d *decision) selfUsable() bool {
 	n := d.nodes[d.self]
 	return n != nil && n.LiveRevision != 0 && !n.Live.Fenced && !n.Live.CleanShutdown
@@ -203,29 +206,29 @@ func (d *decision) managerGone() (why string, at time.Duration) {
 // manage makes the active manager's decisions.
 func (d *decision) manage() {
 	d.wakeAtRearm()
-	d.clearIntents()
+	d.abortFencedMigrations()
 	d.countMoves()
 	plan := d.plan()
 	d.queryFenceDevices(plan)
 	for _, name := range d.names {
 		if n := d.nodes[name]; n.takeover && !n.Live.Fenced {
-			d.fenceNode(n, plan.lost[name], plan.blockedGuest[name])
+			d.fenceNode(n, plan.awaitingFence[name], plan.blockedGuest[name])
 		}
 	}
-	for _, g := range plan.fenced {
+	for _, g := range plan.readyToRecover {
 		d.recoverGuest(g)
 	}
-	for _, g := range plan.stuck {
+	for _, g := range plan.unrecoverable {
 		d.reportRecovery(g)
 	}
 	for _, g := range plan.disabled {
-		d.disable(g)
+		d.markDisabled(g)
 	}
 	d.services()
 	d.recordOutages()
 }
 
-// wakeAtRearm requests a wake for when a timed disarm ends, because no store event signals that.
+// wakeAtRearm sets the timer for when a temporary disarming of HA ends, because no store event signals that.
 func (d *decision) wakeAtRearm() {
 	d.wakeAtDisarmEnd(d.view.Mode.Disarm, d.view.Mode.Until)
 	for _, n := range d.nodes {
@@ -256,5 +259,5 @@ func (d *decision) statusPending(g Guest) bool {
 	return d.tracker.pending(SetStatus{VMID: g.VMID, Kind: g.Kind}.Key()) != nil
 }
 
-// wakeIn requests a wake after wait.
+// wakeIn requests another evaluation after wait.
 func (d *decision) wakeIn(wait time.Duration) { d.out.wake(d.now + wait) }

@@ -16,20 +16,21 @@ type node struct {
 	sinceContact time.Duration // time since the last sign of life on any path, as of now
 	shutdown     ShutdownKind  // the kind of graceful shutdown in progress, or ""
 	disarm       Disarm
-	// takeover means that its guests may be taken over. covers says which, like model.Live.Covers, and why gives the
-	// reason. powerOff means that the node is proven to be off.
+	// takeover means that its guests may be recovered elsewhere. covers restricts that to the listed guests, like
+	// model.Live.Covers ("" means all), and why gives the reason. powerOff means that the node is proven to be off.
 	takeover bool
 	covers   string
 	why      string
 	powerOff bool
 	method   string // the fence device that justifies the takeover, or "" for the lease
-	// blocklisted are the guests that this manager's blocklist proofs cover.
+	// blocklisted are the guests whose storage has confirmed to this manager that the node is blocklisted.
 	blocklisted []model.VMID
 	// frozen is why its guests are not recovered but wait for its return (the HA state freeze), or "".
 	frozen string
-	// leaving is why its guests must leave, and excluded why it accepts none. Each is "" if it does not apply.
-	leaving, excluded string
-	// quarantined makes it a target only if there is no other.
+	// drainReason is why its guests must leave, and ineligibleReason why it accepts none. Each is "" if it does not
+	// apply.
+	drainReason, ineligibleReason string
+	// quarantined means that it was unresponsive too often recently, and is a target only if there is no other.
 	quarantined bool
 	// assumedFenced means that it counts as fenced only for a forecast.
 	assumedFenced bool
@@ -48,7 +49,7 @@ func (d *decision) assessNodes() {
 func (d *decision) assessNode(m Member) *node {
 	n := &node{Member: m}
 	if m.Name != d.self {
-		n.sinceRenewal, n.sinceContact = m.SinceRenewal+d.now-d.seen, m.SinceContact+d.now-d.seen
+		n.sinceRenewal, n.sinceContact = m.SinceRenewal+d.now-d.viewArrivedAt, m.SinceContact+d.now-d.viewArrivedAt
 		if m.SinceContact == 0 {
 			n.sinceContact = 0 // not reported by the agent
 		}
@@ -85,7 +86,8 @@ func (d *decision) assessFreeze(n *node) {
 	}
 }
 
-// assessTakeover decides whether the node's guests may be taken over, by lease expiry or by a fence device's proof.
+// assessTakeover decides whether the node's guests may be taken over, by lease expiry or by a fence device's proof that
+// the node can no longer write.
 func (d *decision) assessTakeover(n *node) {
 	if n.Name == d.self || n.LiveRevision == 0 || n.frozen != "" || n.disarm != Armed {
 		return
@@ -128,19 +130,19 @@ func (d *decision) leaseExpired(n *node) bool {
 func (d *decision) assessAvailability(n *node) {
 	switch {
 	case n.Request.Maintenance:
-		n.leaving = n.Name + " is in maintenance mode"
+		n.drainReason = n.Name + " is in maintenance mode"
 	case n.shutdown != "" && n.shutdown != AgentRestart && d.view.Policy.Shutdown == ShutdownMigrate:
-		n.leaving = fmt.Sprintf("%s is going down for %s", n.Name, n.shutdown)
+		n.drainReason = fmt.Sprintf("%s is going down for %s", n.Name, n.shutdown)
 	case n.Health.NetworkDown != "":
-		n.leaving = fmt.Sprintf("the link of guest network %s on %s is down", n.Health.NetworkDown, n.Name)
+		n.drainReason = fmt.Sprintf("the link of guest network %s on %s is down", n.Health.NetworkDown, n.Name)
 	}
 	switch {
-	case n.leaving != "":
-		n.excluded = n.leaving
+	case n.drainReason != "":
+		n.ineligibleReason = n.drainReason
 	case n.shutdown != "":
-		n.excluded = fmt.Sprintf("%s is going down for %s", n.Name, n.shutdown)
+		n.ineligibleReason = fmt.Sprintf("%s is going down for %s", n.Name, n.shutdown)
 	case n.disarm != Armed:
-		n.excluded = "HA is disarmed on " + n.Name
+		n.ineligibleReason = "HA is disarmed on " + n.Name
 	}
 	n.quarantined = d.flaps(n)
 }
@@ -209,7 +211,7 @@ func (d *decision) state(n *node) place.NodeState {
 		return place.Fenced
 	case n.takeover || n.TakeoverAllowed && n.Name != d.self || n.sinceRenewal >= d.p.Suspect:
 		return place.Suspect
-	case n.leaving != "":
+	case n.drainReason != "":
 		return place.Maintenance
 	default:
 		return place.Online

@@ -38,7 +38,8 @@ func (d *decision) placement() *placement {
 		d.place.exclude()
 		d.place.planner.Unready = func(sid, name string) bool {
 			n, g := d.nodes[name], d.place.guests[sid]
-			return n.excluded != "" || n.whyUnconfirmed(g) != "" || d.whyPartnerUnconfirmed(n, g) != ""
+			return n.ineligibleReason != "" || n.whyStorageUnverified(g) != "" ||
+				d.whyPartnerStorageUnverified(n, g) != ""
 		}
 	}
 	return d.place
@@ -49,8 +50,8 @@ func (p *placement) exclude() {
 	p.excluded, p.avoid = make(map[string]string), make(map[string]string)
 	for name, n := range p.d.nodes {
 		switch {
-		case n.excluded != "":
-			p.excluded[name], p.avoid[name] = n.excluded, n.excluded
+		case n.ineligibleReason != "":
+			p.excluded[name], p.avoid[name] = n.ineligibleReason, n.ineligibleReason
 		case n.quarantined:
 			p.avoid[name] = "it is quarantined after being unresponsive too often"
 		}
@@ -78,11 +79,11 @@ func (p *placement) find(g Guest, how place.Request) (string, []place.Verdict) {
 	return to, verdicts
 }
 
-// avoidFor returns avoid, plus the nodes that have not confirmed the guest's storages.
+// avoidFor returns avoid, plus the nodes whose probes have not confirmed access to the guest's storages.
 func (p *placement) avoidFor(g Guest) map[string]string {
 	out := p.avoid
 	for name, n := range p.d.nodes {
-		why := n.whyUnconfirmed(&g)
+		why := n.whyStorageUnverified(&g)
 		if _, known := p.avoid[name]; why == "" || known || name == g.Node {
 			continue
 		}
@@ -124,8 +125,8 @@ func (d *decision) placeNode(n *node) place.Node {
 	if len(n.Health.Lost) > 0 {
 		storages = without(storages, n.failingStorages())
 	}
-	if copied := d.replicaStorages()[n.Name]; copied != nil {
-		storages = slices.Concat(storages, copied)
+	if replicaStorages := d.replicaStorages()[n.Name]; replicaStorages != nil {
+		storages = slices.Concat(storages, replicaStorages)
 	}
 	return place.Node{
 		Name: n.Name, State: d.state(n), MemoryMiB: n.MemoryMiB, CPUs: n.CPUs, Storages: storages, Rack: n.Rack,

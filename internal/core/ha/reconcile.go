@@ -43,7 +43,7 @@ func (w *Worker) decide(now time.Duration) []Action {
 	return o.actions()
 }
 
-// wakeAtRearm requests a wake for when a timed disarm ends.
+// wakeAtRearm sets the timer for when a temporary disarming of HA ends.
 func (w *Worker) wakeAtRearm(o *outbox) {
 	for _, left := range []time.Duration{
 		endsIn(w.view.Mode.Disarm, w.view.Mode.Until, w.view.Unix),
@@ -90,7 +90,7 @@ func (w *Worker) release(o *outbox, mine map[model.VMID]bool) {
 
 // act issues an action on a guest, unless the action must wait or is already pending.
 func (w *Worker) act(o *outbox, a Action) {
-	id, _ := subject(a)
+	id, _ := actionGuest(a)
 	t := w.guests[id]
 	if t.stale {
 		return
@@ -148,7 +148,7 @@ func (w *Worker) reconcile(o *outbox, g Guest) {
 	}
 	w.trackPermitWait(o, g, state)
 	w.report(o, g, state)
-	if a := w.next(o, g, state, prot); a != nil {
+	if a := w.nextAction(o, g, state, prot); a != nil {
 		w.act(o, a)
 	} else if w.guests[g.VMID].postponed && w.runs(g.VMID) == (state == pveconf.HAStarted) {
 		w.change(g.VMID, func(t *guestState) { t.message, t.postponed = "", false }) // the action is no longer needed
@@ -171,8 +171,9 @@ func (w *Worker) stopForShutdown(o *outbox, g Guest, kind string) {
 	}
 }
 
-// next returns the next action for a local HA resource, or nil.
-func (w *Worker) next(o *outbox, g Guest, state pveconf.HAState, prot Protected) Action {
+// nextAction returns the next action for a local HA resource, or nil. A guest is tied if a local disk or device keeps
+// it from running on any other node; it then needs no self-fencing.
+func (w *Worker) nextAction(o *outbox, g Guest, state pveconf.HAState, prot Protected) Action {
 	p, runs := w.view.Processes[g.VMID]
 	st := w.view.Statuses[g.VMID]
 	switch {
@@ -224,7 +225,8 @@ func (w *Worker) mustMove(id model.VMID) bool {
 	return st.moving() && st.Node == w.self && st.Target != w.self && (!st.IfStopped || !w.runs(id))
 }
 
-// nextMoveStep returns the next step of a migration or relocation that the manager has requested.
+// nextMoveStep returns the next step of a migration or relocation that the manager has requested. A relocation is a
+// Stop followed by a Handover, which reassigns the stopped guest to the target.
 func (w *Worker) nextMoveStep(o *outbox, g Guest, st StatusRecord, prot Protected, runs bool) Action {
 	t := w.guests[g.VMID]
 	to, member := w.view.Members[st.Target]

@@ -12,10 +12,10 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// clearIntents aborts the migrations whose source or target is fenced, or was fenced since the migration began, which
-// its higher epoch (fencing counter) shows. DESIGN.md explains why deleting the intent, the store's record of the
-// migration, is safe.
-func (d *decision) clearIntents() {
+// abortFencedMigrations aborts the migrations whose source or target is fenced, or was fenced since the migration
+// began, which its higher epoch (fencing counter) shows. DESIGN.md explains why deleting the intent, the store's record
+// of the migration, is safe.
+func (d *decision) abortFencedMigrations() {
 	for _, id := range slices.Sorted(maps.Keys(d.view.Intents)) {
 		in := d.view.Intents[id]
 		for _, end := range []struct {
@@ -44,9 +44,10 @@ type recoveryChoice struct {
 
 // plan holds the recovery targets for the guests of failed nodes.
 type plan struct {
-	lost   map[string][]recoveryChoice // by node: guests that have a target, but must wait for their node to be fenced
-	fenced []recoveryChoice            // guests that can be recovered now
-	stuck  []recoveryChoice            // guests that cannot be recovered, with the reason
+	// by node: guests that have a target, but must wait for their node to be fenced
+	awaitingFence  map[string][]recoveryChoice
+	readyToRecover []recoveryChoice // guests that can be recovered now
+	unrecoverable  []recoveryChoice // guests that cannot be recovered, with the reason
 	// disabled are the disabled resources of lost nodes, whose workers cannot report them as stopped.
 	disabled []Guest
 	// toRecover counts each node's guests that need recovery. unguarded marks the nodes with such a guest that was not
@@ -62,7 +63,8 @@ type plan struct {
 // into account.
 func (d *decision) plan() plan {
 	p := plan{
-		lost: make(map[string][]recoveryChoice), toRecover: make(map[string]int), unguarded: make(map[string]bool),
+		awaitingFence: make(map[string][]recoveryChoice), toRecover: make(map[string]int),
+		unguarded:    make(map[string]bool),
 		blockedGuest: make(map[string]string),
 	}
 	guests := d.lostGuests(&p)
@@ -85,12 +87,12 @@ func (d *decision) plan() plan {
 		n, pl := d.nodes[g.Node], recoveryChoice{guest: g, to: to, reason: place.Explain(verdicts), verdicts: verdicts}
 		switch {
 		case to == "" && n.takeover:
-			p.stuck = append(p.stuck, pl)
+			p.unrecoverable = append(p.unrecoverable, pl)
 		case to == "":
-		case n.Live.Fenced && n.takeover && d.covered(n, g):
-			p.fenced = append(p.fenced, pl)
+		case n.Live.Fenced && n.takeover && d.fencingCovers(n, g):
+			p.readyToRecover = append(p.readyToRecover, pl)
 		default:
-			p.lost[n.Name] = append(p.lost[n.Name], pl)
+			p.awaitingFence[n.Name] = append(p.awaitingFence[n.Name], pl)
 		}
 	}
 	return p
@@ -119,21 +121,22 @@ func replicatedFirst(a, b Guest) int {
 
 func startOrder(r Resource) uint { return uint(r.Order) - 1 }
 
-// covered reports whether the fencing of n, done or planned, allows this guest to be recovered.
-func (d *decision) covered(n *node, g Guest) bool {
+// fencingCovers reports whether the fencing of n, done or planned, allows this guest to be recovered. A blocklist entry
+// covers only the RBD guests that it was confirmed for.
+func (d *decision) fencingCovers(n *node, g Guest) bool {
 	named := n.Live.Fenced && n.Live.CoversGuest(g.VMID) || slices.Contains(n.blocklisted, g.VMID)
 	return n.covers == "" || g.RBD && named
 }
 
 // lostGuests returns the guests of failed nodes that may be recovered now or soon. It adds those that cannot be to
-// p.stuck.
+// p.unrecoverable.
 func (d *decision) lostGuests(p *plan) []Guest {
 	var out []Guest
 	for i := range d.view.Guests {
 		g := &d.view.Guests[i]
 		n := d.nodes[g.Node]
 		if n != nil && (n.online(d.p) && n.sinceContact < d.p.QueryAfter || g.Node == d.self) {
-			d.watch(n, *g)
+			d.wakeWhenSuspect(n, *g)
 			d.checkBlockedStart(p, g)
 			continue
 		}
@@ -147,7 +150,7 @@ func (d *decision) lostGuests(p *plan) []Guest {
 		}
 		switch {
 		case n == nil:
-			p.stuck = append(p.stuck, recoveryChoice{
+			p.unrecoverable = append(p.unrecoverable, recoveryChoice{
 				guest: *g,
 				reason: cannotRecover(*g,
 					"%s is not a cluster member, so the guest configuration must be moved manually",
@@ -180,8 +183,9 @@ func (d *decision) hasStaleStatus(n *node, g *Guest) bool {
 	return n.takeover
 }
 
-// disable ends the wait for a recovery. The guest stays on its node, whose worker stops it on its return if necessary.
-func (d *decision) disable(g Guest) {
+// markDisabled ends the wait for a recovery. The guest stays on its node, whose worker stops it on its return if
+// necessary.
+func (d *decision) markDisabled(g Guest) {
 	d.setStatus(g, Status{State: StatusStopped, Node: g.Node, Reason: "disabled while " + g.Node + " is unavailable"},
 		0)
 }
@@ -198,21 +202,22 @@ func (d *decision) checkBlockedStart(p *plan, g *Guest) {
 	case n.takeover && n.covers == "":
 		p.blockedGuest[n.Name] = g.SID()
 	case n.sinceRenewal >= d.p.Suspect:
-		d.poll(n)
+		d.wakeAtLeaseExpiry(n)
 	}
 }
 
-// poll requests a wake for when the lease of n may have expired.
-func (d *decision) poll(n *node) {
+// wakeAtLeaseExpiry requests another evaluation for when the lease of n may have expired.
+func (d *decision) wakeAtLeaseExpiry(n *node) {
 	if n.Wait > 0 {
-		d.out.wake(max(d.seen+n.Wait, d.now+time.Millisecond))
+		d.out.wake(max(d.viewArrivedAt+n.Wait, d.now+time.Millisecond))
 		return
 	}
 	d.wakeIn(d.p.Poll)
 }
 
-// watch requests a wake for when a guest's node would become suspect, or be due for a power query.
-func (d *decision) watch(n *node, g Guest) {
+// wakeWhenSuspect requests another evaluation for when a guest's node would become suspect, or be due for a power
+// query.
+func (d *decision) wakeWhenSuspect(n *node, g Guest) {
 	if n.Name == d.self {
 		return
 	}
@@ -225,20 +230,20 @@ func (d *decision) watch(n *node, g Guest) {
 	}
 }
 
-// recoverable reports whether a guest of an unresponsive node should be placed. One that was not under the guard needs
-// proof of a power-off.
+// recoverable reports whether a guest of an unresponsive node should be placed. One that was not registered with the
+// guard needs proof of a power-off.
 func (d *decision) recoverable(n *node, g Guest, p *plan) bool {
 	if !n.takeover || n.covers != "" && !n.Live.Fenced {
 		switch {
 		case n.sinceRenewal < d.p.Suspect:
 			d.wakeIn(d.p.Suspect - n.sinceRenewal)
 		default:
-			d.poll(n)
+			d.wakeAtLeaseExpiry(n)
 		}
 	}
 	if why := n.needsOwnDisks(&g); why != "" {
 		if n.takeover {
-			p.stuck = append(p.stuck, recoveryChoice{guest: g, reason: cannotRecover(g, "%s", why)})
+			p.unrecoverable = append(p.unrecoverable, recoveryChoice{guest: g, reason: cannotRecover(g, "%s", why)})
 		}
 		return false
 	}
@@ -247,7 +252,7 @@ func (d *decision) recoverable(n *node, g Guest, p *plan) bool {
 	}
 	p.unguarded[n.Name] = true
 	if n.takeover {
-		p.stuck = append(p.stuck, recoveryChoice{
+		p.unrecoverable = append(p.unrecoverable, recoveryChoice{
 			guest: g, reason: cannotRecover(g, "it was not guarded on %s", g.Node),
 		})
 	}
@@ -296,10 +301,12 @@ func (d *decision) recoveringTo(g Guest) (string, bool) {
 	return m.To, ok && m.From == g.Node && m.ConfigRevision == g.Revision
 }
 
-// fenceNode fences a node that has an expired lease or a proof against it, if at least one guest can start as a result.
-// Otherwise the node is left alone, so that its guests can resume if it returns.
+// fenceNode fences a node whose lease has expired, or that a fence device has proved unable to write, if at least one
+// guest can start as a result. Otherwise the node is left alone, so that its guests can resume if it returns.
 func (d *decision) fenceNode(n *node, guests []recoveryChoice, blockedGuest string) {
-	guests = slices.DeleteFunc(slices.Clone(guests), func(g recoveryChoice) bool { return !d.covered(n, g.guest) })
+	guests = slices.DeleteFunc(slices.Clone(guests), func(g recoveryChoice) bool {
+		return !d.fencingCovers(n, g.guest)
+	})
 	why := n.why
 	switch {
 	case len(guests) > 0:

@@ -20,7 +20,8 @@ func (g *Guest) movesTo(node string) bool {
 	return g.Local == "" || slices.Contains(g.ReplicaNodes, node)
 }
 
-// WhyTied returns a clause that says why a guest with local disks depends on its node.
+// WhyTied returns a clause that says why a guest cannot leave its node: it is tied to it by a local disk or device
+// (Guest.Local).
 func (g *Guest) WhyTied() string {
 	why := "the guest is tied to " + g.Node + " because " + g.Local
 	switch {
@@ -60,7 +61,7 @@ func (d *decision) shared(storages []string) []string {
 
 // relocationsExhausted reports whether HA has given up relocating a replicated guest, since each attempt is an outage.
 func relocationsExhausted(g *Guest, st StatusRecord) bool {
-	return g.Local != "" && !g.live() && st.MoveFailures >= maxReplicaMoveFailures
+	return g.Local != "" && !g.canLiveMigrate() && st.MoveFailures >= maxReplicaMoveFailures
 }
 
 // trackMoves tracks whether a node that is going down still makes progress in moving its guests.

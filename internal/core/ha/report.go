@@ -19,7 +19,7 @@ func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 		}
 		return
 	}
-	st := w.state(o, g, old, state, runs)
+	st := w.desiredStatus(o, g, old, state, runs)
 	w.write(o, g, st)
 }
 
@@ -59,8 +59,8 @@ func (w *Worker) failedMoveStatus(t guestState, old StatusRecord, why string, ru
 	return st
 }
 
-// state returns the status that the guest should have.
-func (w *Worker) state(o *outbox, g Guest, old StatusRecord, state pveconf.HAState, runs bool) Status {
+// desiredStatus returns the status that the guest should have.
+func (w *Worker) desiredStatus(o *outbox, g Guest, old StatusRecord, state pveconf.HAState, runs bool) Status {
 	t := w.guests[g.VMID]
 	wanted := state == pveconf.HAStarted
 	st := old.Status

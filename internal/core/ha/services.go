@@ -13,12 +13,16 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// services makes the decisions for HA resources other than recovery: commands, failed starts, rules, admission and
-// balancing.
+// services makes the manager's decisions for HA resources other than recovery: user commands, failed starts, affinity
+// rules, admission (permission to start) and balancing. The manager requests a move by writing the guest's status, and
+// the worker on the guest's node executes it: by live migration, or by relocation (stop here, start on the target).
 func (d *decision) services() {
-	maps.DeleteFunc(d.sentBack, func(_ model.VMID, node string) bool { return !d.nodes[node].acceptsFallback() })
+	// Forget the guests that were returned to a node in maintenance mode, once that maintenance is over.
+	maps.DeleteFunc(d.returnedToMaintenanceNode, func(_ model.VMID, node string) bool {
+		return !d.nodes[node].onlyInMaintenance()
+	})
 	var starts []*Guest
-	evaluate := d.view.Rules != nil
+	reevaluatePlacement := d.view.Rules != nil
 	for i := range d.view.Guests {
 		g := &d.view.Guests[i]
 		n := d.nodes[g.Node]
@@ -26,17 +30,17 @@ func (d *decision) services() {
 			continue
 		}
 		st := d.view.Statuses[g.VMID]
-		evaluate = evaluate || n.leaving != "" || st.Home != ""
+		reevaluatePlacement = reevaluatePlacement || n.drainReason != "" || st.Home != ""
 		if d.service(n, g, st) {
 			starts = append(starts, g)
 		}
 	}
 	d.dropStrayCommands()
-	if len(starts) == 0 && !evaluate && !d.view.Policy.Rebalance || !d.membersReady() {
+	if len(starts) == 0 && !reevaluatePlacement && !d.view.Policy.Rebalance || !d.membersReady() {
 		return
 	}
 	moves := make(map[string]place.Move)
-	if evaluate {
+	if reevaluatePlacement {
 		for _, m := range d.placement().planner.Evaluate() {
 			moves[m.SID] = m
 		}
@@ -51,19 +55,20 @@ func (d *decision) services() {
 // membersReady reports whether all members are online, or the new manager has waited long enough for those that booted
 // with it. Guests placed earlier would have to be moved again.
 func (d *decision) membersReady() bool {
-	if d.now-d.since >= d.p.Suspect {
+	if d.now-d.activeSince >= d.p.Suspect {
 		return true
 	}
 	for _, n := range d.nodes {
 		if n.Name != d.self && !n.online(d.p) {
-			d.out.wake(d.since + d.p.Suspect)
+			d.out.wake(d.activeSince + d.p.Suspect)
 			return false
 		}
 	}
 	return true
 }
 
-// service decides about one guest, and reports whether it is waiting for permission to start.
+// service decides about one guest, and reports whether it is waiting for permission to start. View.Intents holds the
+// records of the migrations in progress.
 func (d *decision) service(n *node, g *Guest, st StatusRecord) (waits bool) {
 	_, migrating := d.view.Intents[g.VMID]
 	state := d.view.Resources[g.VMID]
@@ -91,7 +96,8 @@ func (d *decision) service(n *node, g *Guest, st StatusRecord) (waits bool) {
 
 func (d *decision) startsNeedPermit() bool { return AwaitsManager(d.view.Policy, d.view.Rules) }
 
-// needsPermit reports whether, by its status, the guest is not running and has not been permitted to start.
+// needsPermit reports whether, by its status, the guest is not running and has not been permitted to start. Status.Hold
+// is the manager's reason for withholding that permission.
 func needsPermit(st StatusRecord, node string) bool {
 	switch st.State {
 	case "", StatusStopped, StatusStopping, StatusIgnored:
@@ -160,7 +166,8 @@ func (d *decision) dropStrayCommands() {
 	}
 }
 
-// checkTarget cancels a move whose target is no longer eligible.
+// checkTarget cancels a move whose target is no longer eligible. A target in maintenance mode stays eligible if the
+// guest is returning to it (Status.Home) after failed starts elsewhere.
 func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 	to := d.nodes[st.Target]
 	why := ""
@@ -171,12 +178,12 @@ func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 		why = st.Target + " is no longer a cluster member"
 	case !to.online(d.p):
 		why = st.Target + " is not online"
-	case to.excluded != "" && !(st.Target == st.Home && len(st.Tried) > 0 && to.acceptsFallback()):
-		why = to.excluded
+	case to.ineligibleReason != "" && !(st.Target == st.Home && len(st.Tried) > 0 && to.onlyInMaintenance()):
+		why = to.ineligibleReason
 	case len(to.lostStorages(g)) > 0:
 		why = to.describeLoss(g)
 	default:
-		why = to.whyUnconfirmed(g)
+		why = to.whyStorageUnverified(g)
 	}
 	if why == "" {
 		d.wakeIn(d.p.Suspect - to.sinceRenewal)
@@ -201,16 +208,16 @@ func (d *decision) command(g *Guest, st StatusRecord) bool {
 	if !ok || c.Kind == CommandStop {
 		return false // the worker handles stop commands
 	}
-	refusal, with := d.refusal(g, c)
+	refusal, partners := d.refusal(g, c)
 	if refusal != "" {
 		d.rejectCommand(g, refusal)
 		return true
 	}
 	next := st.Status
 	next.State, next.Node, next.Target, next.Reason = StatusMigrate, g.Node, c.Target, "requested by a user"
-	// The status may be outdated, so migrate is used even if it says stopped. For a guest that really is stopped, the
-	// worker does a handover.
-	if c.Kind == CommandRelocate || !g.live() {
+	// The status may be outdated, so migrate is used even if it says stopped. If the guest really is stopped, the
+	// worker only reassigns its configuration to the target.
+	if c.Kind == CommandRelocate || !g.canLiveMigrate() {
 		next.State = StatusRelocate
 	}
 	if next.Home == c.Target {
@@ -219,11 +226,11 @@ func (d *decision) command(g *Guest, st StatusRecord) bool {
 	next.MoveFailures, next.Failures, next.Tried, next.Refused, next.IfStopped = 0, 0, nil, nil, false
 	d.setStatus(*g, next, c.Revision)
 	d.placement().planner.Move(g.SID(), c.Target)
-	d.movePartners(g, with, c.Target)
+	d.movePartners(g, partners, c.Target)
 	return true
 }
 
-// refusal returns why a command cannot be executed, or else the guests that must move along.
+// refusal returns why a command cannot be executed, or else the guests that an affinity rule moves along with g.
 func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 	to := d.nodes[c.Target]
 	switch {
@@ -235,32 +242,32 @@ func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 		return c.Target + " is not a cluster member", nil
 	case !to.online(d.p):
 		return c.Target + " is not online", nil
-	case to.excluded != "":
-		return to.excluded, nil
+	case to.ineligibleReason != "":
+		return to.ineligibleReason, nil
 	case !g.movable():
-		return g.WhyTied(), nil
+		return g.WhyTied(), nil // names the local disk or device that ties the guest to its node
 	case !g.movesTo(c.Target):
 		return c.Target + " has no current replica of the guest's local disks; choose " +
 			strings.Join(g.ReplicaNodes, " or "), nil
 	case g.Lock != "":
 		return "the guest configuration is locked (" + g.Lock + ")", nil
 	}
-	refusal, with := d.placement().planner.Check(g.SID(), c.Target)
+	refusal, partners := d.placement().planner.Check(g.SID(), c.Target)
 	if refusal != "" {
-		return refusal, with
+		return refusal, partners
 	}
-	if why := cmp.Or(to.whyUnconfirmed(g), d.whyPartnerUnconfirmed(to, g)); why != "" {
+	if why := cmp.Or(to.whyStorageUnverified(g), d.whyPartnerStorageUnverified(to, g)); why != "" {
 		return why + "; retry shortly, or check the storage on " + c.Target, nil
 	}
-	if why := d.whyReverted(g, c.Target, with); why != "" {
+	if why := d.whyRuleUndoesMove(g, c.Target, partners); why != "" {
 		return why, nil
 	}
-	return "", with
+	return "", partners
 }
 
 // movePartners moves the guests that a rule keeps together with g.
-func (d *decision) movePartners(g *Guest, with []string, target string) {
-	for _, sid := range with {
+func (d *decision) movePartners(g *Guest, partners []string, target string) {
+	for _, sid := range partners {
 		o := d.placement().guests[sid]
 		if o == nil || o.Node == target || !o.movesTo(target) || !d.isHA(o.VMID) || d.statusPending(*o) {
 			continue
@@ -276,17 +283,18 @@ func (d *decision) movePartners(g *Guest, with []string, target string) {
 
 // moveState returns StatusMigrate for a running guest that can migrate live, and StatusRelocate otherwise.
 func (d *decision) moveState(g *Guest, st StatusRecord) StatusState {
-	if !g.live() || st.State != StatusStarted {
+	if !g.canLiveMigrate() || st.State != StatusStarted {
 		return StatusRelocate
 	}
 	return StatusMigrate
 }
 
-// orderMove asks the owner's worker to move a guest to target.
+// orderMove asks the worker on the guest's node to move it to target. If that node is being drained for maintenance or
+// shutdown, it is recorded as Status.Home, so that the guest returns later.
 func (d *decision) orderMove(g *Guest, st StatusRecord, target, why string) {
 	next := st.Status
 	next.State, next.Node, next.Target, next.Reason = d.moveState(g, st), g.Node, target, why
-	if n := d.nodes[g.Node]; n != nil && n.leaving != "" && n.Health.NetworkDown == "" && next.Home == "" {
+	if n := d.nodes[g.Node]; n != nil && n.drainReason != "" && n.Health.NetworkDown == "" && next.Home == "" {
 		next.Home = g.Node
 	}
 	if next.Home == target {
@@ -295,11 +303,11 @@ func (d *decision) orderMove(g *Guest, st StatusRecord, target, why string) {
 	d.setStatus(*g, next, 0)
 	d.moves[g.Node]++
 	d.moves[target]++
-	sent := d.moveAttempts[g.VMID]
-	if sent.node != g.Node || d.now-sent.at > 10*d.p.MoveBackoffMax {
-		sent = moveAttempts{node: g.Node}
+	attempts := d.moveAttempts[g.VMID]
+	if attempts.node != g.Node || d.now-attempts.at > 10*d.p.MoveBackoffMax {
+		attempts = moveAttempts{node: g.Node}
 	}
-	d.moveAttempts[g.VMID] = moveAttempts{g.Node, sent.times + 1, d.now}
+	d.moveAttempts[g.VMID] = moveAttempts{g.Node, attempts.times + 1, d.now}
 	d.placement().planner.Move(g.SID(), target)
 }
 
@@ -316,7 +324,7 @@ func (d *decision) relocateFailed(g *Guest, st StatusRecord) {
 	next.Tried = append(slices.Clone(st.Tried), g.Node)
 	next.Failures = 0
 	if len(next.Tried) > conf.MaxRelocate {
-		if d.sendBack(g, next) {
+		if d.returnToMaintenanceNode(g, next) {
 			return
 		}
 		next.State, next.Target = StatusError, ""
@@ -329,20 +337,21 @@ func (d *decision) relocateFailed(g *Guest, st StatusRecord) {
 	if !g.needsLocal() && g.Lock == "" {
 		skip := slices.Clone(next.Tried)
 		for _, name := range d.names {
-			if d.whyPartnerUnconfirmed(d.nodes[name], g) != "" {
+			if d.whyPartnerStorageUnverified(d.nodes[name], g) != "" {
 				skip = append(skip, name)
 			}
 		}
 		to, _ = d.placement().choose(*g, place.Request{Prefer: place.Next, Tried: skip})
 		if to == "" || to == g.Node {
-			later, _ := d.placement().find(*g, place.Request{Prefer: place.Next, Tried: next.Tried})
-			if later != "" && later != g.Node {
-				next.Tried = st.Tried // no relocation is used up while that node confirms the storage
+			unverifiedTarget, _ := d.placement().find(*g, place.Request{Prefer: place.Next, Tried: next.Tried})
+			if unverifiedTarget != "" && unverifiedTarget != g.Node {
+				// a target exists but has yet to verify its storage access; waiting uses up no relocation
+				next.Tried = st.Tried
 			}
 		}
 	}
 	if to == "" || to == g.Node {
-		if d.sendBack(g, next) {
+		if d.returnToMaintenanceNode(g, next) {
 			return
 		}
 		next.State, next.Target, next.Reason = StatusStarting, "",
@@ -350,17 +359,17 @@ func (d *decision) relocateFailed(g *Guest, st StatusRecord) {
 		d.setStatus(*g, next, 0)
 		return
 	}
-	_, with := d.placement().planner.Check(g.SID(), to)
+	_, partners := d.placement().planner.Check(g.SID(), to)
 	next.State, next.Target, next.Reason = StatusRelocate, to, "failed to start on "+g.Node+": "+st.Reason
 	d.setStatus(*g, next, 0)
-	d.movePartners(g, with, to)
+	d.movePartners(g, partners, to)
 }
 
 // backingOff reports whether the guest's next move must wait, because the last one failed or its worker ignored it.
 func (d *decision) backingOff(g *Guest, st StatusRecord) bool {
 	var until time.Duration
-	if sent := d.moveAttempts[g.VMID]; sent.node == g.Node {
-		until = sent.at + backoff(d.p.MoveBackoff, d.p.MoveBackoffMax, sent.times)
+	if attempts := d.moveAttempts[g.VMID]; attempts.node == g.Node {
+		until = attempts.at + backoff(d.p.MoveBackoff, d.p.MoveBackoffMax, attempts.times)
 	}
 	if n := st.MoveFailures; n > 0 {
 		w, ok := d.waits[g.VMID]
@@ -377,10 +386,10 @@ func (d *decision) backingOff(g *Guest, st StatusRecord) bool {
 	return true
 }
 
-// optional reports whether a move is only an improvement, and no rule forces the guest off its node.
-func (d *decision) optional(m place.Move) bool {
-	refusal, with := d.placement().planner.Check(m.SID, m.From)
-	return refusal == "" && len(with) == 0
+// isOptionalMove reports whether a move is only an improvement, and no rule forces the guest off its node.
+func (d *decision) isOptionalMove(m place.Move) bool {
+	refusal, partners := d.placement().planner.Check(m.SID, m.From)
+	return refusal == "" && len(partners) == 0
 }
 
 // partnerMoving reports whether a guest related to this one by a resource affinity rule was moving when the evaluation
@@ -390,14 +399,14 @@ func (d *decision) partnerMoving(sid string) bool {
 	if len(d.moving) == 0 {
 		return false
 	}
-	mine := d.view.Rules.Of(sid)
-	if mine == nil {
+	guestRules := d.view.Rules.Of(sid)
+	if guestRules == nil {
 		return false
 	}
-	if d.anyMoving(mine.Together) {
+	if d.anyMoving(guestRules.Together) {
 		return true
 	}
-	for _, a := range mine.Apart {
+	for _, a := range guestRules.Apart {
 		if d.moving[a.SID] {
 			return true
 		}
@@ -445,18 +454,18 @@ func (d *decision) permitStarts(starts []*Guest, moves map[string]place.Move) {
 			continue
 		}
 		if d.place != nil && d.place.planner.Work() >= maxAdmissions {
-			d.queue(g, st)
+			d.deferStart(g, st)
 			continue
 		}
 		m := moves[g.SID()]
 		delete(moves, g.SID())
 		if d.admitsSequentially() {
-			m = d.destination(g, st)
+			m = d.startPlacement(g, st)
 		}
 		if m.To != "" && d.partnerMoving(m.SID) {
 			continue // their arrival triggers another evaluation
 		}
-		d.allow(g, st, m)
+		d.permitStart(g, st, m)
 	}
 }
 
@@ -478,9 +487,9 @@ func (d *decision) refusedRecently(g *Guest) bool {
 	return true
 }
 
-// queue defers a guest to the next evaluation. It sets Status.Hold, because the worker would otherwise time out and
-// start the guest.
-func (d *decision) queue(g *Guest, st StatusRecord) {
+// deferStart defers a guest to the next evaluation. It sets Status.Hold, because the worker would otherwise time out
+// and start the guest.
+func (d *decision) deferStart(g *Guest, st StatusRecord) {
 	d.wakeIn(d.p.Poll)
 	if st.Hold != "" || d.view.Policy.WarnOnly {
 		return
@@ -492,9 +501,9 @@ func (d *decision) queue(g *Guest, st StatusRecord) {
 	d.setStatus(*g, next, 0)
 }
 
-// destination returns where a guest that is not admitted yet should start. To is "" for its own node.
-func (d *decision) destination(g *Guest, st StatusRecord) place.Move {
-	if g.Local != "" || g.Lock != "" {
+// startPlacement returns where a guest that is not admitted yet should start. To is "" for its own node.
+func (d *decision) startPlacement(g *Guest, st StatusRecord) place.Move {
+	if g.Local != "" || g.Lock != "" { // it has a node-local disk or device, or is locked
 		return place.Move{}
 	}
 	how := place.Request{Prefer: place.Stay}
@@ -508,11 +517,12 @@ func (d *decision) destination(g *Guest, st StatusRecord) place.Move {
 	return place.Move{SID: g.SID(), From: g.Node, To: to, Reason: place.Explain(verdicts)}
 }
 
-func (d *decision) allow(g *Guest, st StatusRecord, m place.Move) {
+// permitStart lets a waiting guest start, on m.To if that node is eligible, unless admission refuses it.
+func (d *decision) permitStart(g *Guest, st StatusRecord, m place.Move) {
 	next := st.Status
 	next.Node, next.Target, next.Hold, next.State, next.Reason = g.Node, "", "", StatusStarting, "start allowed"
 	to := d.nodes[m.To]
-	if g.Local == "" && g.Lock == "" && m.To != "" && to.online(d.p) && to.excluded == "" {
+	if g.Local == "" && g.Lock == "" && m.To != "" && to.online(d.p) && to.ineligibleReason == "" {
 		next.State, next.Target, next.Reason, next.IfStopped = StatusRelocate, m.To, m.Reason, true
 	}
 	d.admit(g, &next)
@@ -525,7 +535,8 @@ func (d *decision) allow(g *Guest, st StatusRecord, m place.Move) {
 	d.setStatus(*g, next, 0)
 }
 
-// admit sets Status.Hold for a start that would violate the failure tolerance, and reserves capacity for any other.
+// admit sets Status.Hold for a start that would violate the failure tolerance (the number of node failures that the
+// cluster must have spare capacity for), and reserves capacity for any other.
 func (d *decision) admit(g *Guest, next *Status) {
 	if !d.admitsSequentially() {
 		return
@@ -564,22 +575,25 @@ func (d *decision) requestMove(m place.Move) {
 		}
 	}
 	to := d.nodes[m.To]
-	_, busy := d.view.Intents[g.VMID]
+	_, migrating := d.view.Intents[g.VMID]
 	switch {
-	case busy || from == nil || to == nil || g.Node != m.From || !from.online(d.p) || !to.online(d.p):
+	case migrating || from == nil || to == nil || g.Node != m.From || !from.online(d.p) || !to.online(d.p):
 	case st.moving() && st.Node == g.Node || st.State != StatusStarted && st.State != StatusStarting:
-	case len(from.lostStorages(g)) > 0 || len(to.lostStorages(g)) > 0 || to.whyUnconfirmed(g) != "": // see evacuate
-	case d.whyPartnerUnconfirmed(to, g) != "": // the guest would arrive without its partners
-	case d.sentBack[g.VMID] == g.Node && from.acceptsFallback():
-	case to.excluded != "" || to.quarantined && from.leaving == "" && d.optional(m):
+	// evacuate handles lost storages
+	case len(from.lostStorages(g)) > 0 || len(to.lostStorages(g)) > 0 || to.whyStorageUnverified(g) != "":
+	case d.whyPartnerStorageUnverified(to, g) != "": // the guest would arrive without its affinity partners
+	// The guest failed to start everywhere else, so it stays on its node despite maintenance mode.
+	case d.returnedToMaintenanceNode[g.VMID] == g.Node && from.onlyInMaintenance():
+	// A quarantined node was often unresponsive recently, so it receives only guests that have to move.
+	case to.ineligibleReason != "" || to.quarantined && from.drainReason == "" && d.isOptionalMove(m):
 	case d.startsExhausted(g, st) || relocationsExhausted(g, st) || len(st.Refused) == 0 && d.backingOff(g, st):
-	case from.leaving == "" && (g.Lock != "" || d.partnerMoving(m.SID)):
+	case from.drainReason == "" && (g.Lock != "" || d.partnerMoving(m.SID)):
 	// affinity partners move together, regardless of the limit
 	case len(m.With) == 0 && (d.atMoveLimit(m.From) || d.atMoveLimit(m.To)):
 	default:
 		why := m.Reason
-		if from.leaving != "" {
-			why = from.leaving
+		if from.drainReason != "" {
+			why = from.drainReason
 		} else if st.Home == m.To {
 			why = m.To + " is available again"
 		}

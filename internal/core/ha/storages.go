@@ -36,8 +36,9 @@ func (s *State) trackStorageLosses(now time.Duration) {
 		for _, storage := range m.Health.Lost {
 			l := storageLoss{m.Name, storage}
 			was, known := s.storageLosses[l]
-			if back := slices.Contains(m.Health.Returning, storage); !known || was.over || was.returning != back {
-				was = lossState{since: now, returning: back}
+			if returning := slices.Contains(m.Health.Returning, storage); !known || was.over ||
+				was.returning != returning {
+				was = lossState{since: now, returning: returning}
 			}
 			current[l] = was
 		}
@@ -71,9 +72,9 @@ func (n *node) lostStorages(g *Guest) []string {
 // failingStorages returns the storages that the node has lost and that are not responding again.
 func (n *node) failingStorages() []string { return without(n.Health.Lost, n.Health.Returning) }
 
-// whyUnconfirmed returns why the guest must not move here if the node has not confirmed access to one of its storages,
-// and otherwise "".
-func (n *node) whyUnconfirmed(g *Guest) string {
+// whyStorageUnverified returns why the guest must not move here if the node's health probes have not yet confirmed
+// access to one of its storages, and otherwise "".
+func (n *node) whyStorageUnverified(g *Guest) string {
 	for _, all := range [][]string{n.Health.Unconfirmed, n.Health.Returning} {
 		for _, s := range all {
 			if slices.Contains(g.Storages, s) {
@@ -84,20 +85,20 @@ func (n *node) whyUnconfirmed(g *Guest) string {
 	return ""
 }
 
-// whyPartnerUnconfirmed returns why g must not be moved to the node yet, if an affinity rule would take along a guest
-// whose storage the node has not confirmed; otherwise "".
-func (d *decision) whyPartnerUnconfirmed(to *node, g *Guest) string {
+// whyPartnerStorageUnverified returns why g must not be moved to the node yet, if an affinity rule would take along a
+// guest whose storage the node has not confirmed access to; otherwise "".
+func (d *decision) whyPartnerStorageUnverified(to *node, g *Guest) string {
 	rules := d.view.Rules.Of(g.SID())
 	if rules == nil || len(to.Health.Unconfirmed)+len(to.Health.Returning) == 0 {
 		return ""
 	}
 	for _, sid := range rules.Together {
 		o := d.placement().guests[sid]
-		if o == nil || o.Node == to.Name || to.whyUnconfirmed(o) == "" {
+		if o == nil || o.Node == to.Name || to.whyStorageUnverified(o) == "" {
 			continue
 		}
 		if d.isHA(o.VMID) && o.movesTo(to.Name) && !d.placeGuest(o).Idle {
-			return to.whyUnconfirmed(o)
+			return to.whyStorageUnverified(o)
 		}
 	}
 	return ""
@@ -145,7 +146,7 @@ func (d *decision) evacuate(n *node, g *Guest, st StatusRecord) {
 		d.reportNoTarget(n, g, st, verdicts)
 		return
 	}
-	if d.nodes[to].whyUnconfirmed(g) != "" || d.atMoveLimit(to) {
+	if d.nodes[to].whyStorageUnverified(g) != "" || d.atMoveLimit(to) {
 		return // a new view follows shortly
 	}
 	d.placement().planner.Place(d.placement().request(*g, how), to)
@@ -194,7 +195,8 @@ func (d *decision) reportStranded(n *node, g *Guest, st StatusRecord) {
 func (d *decision) storageAvailable(g *Guest) bool {
 	for _, n := range d.nodes {
 		has := func(s string) bool { return slices.Contains(n.Storages, s) }
-		if n.online(d.p) && n.excluded == "" && len(n.lostStorages(g)) == 0 && n.whyUnconfirmed(g) == "" &&
+		if n.online(d.p) && n.ineligibleReason == "" && len(n.lostStorages(g)) == 0 &&
+			n.whyStorageUnverified(g) == "" &&
 			!slices.ContainsFunc(g.Storages, func(s string) bool { return !has(s) }) {
 			return true
 		}

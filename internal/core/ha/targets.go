@@ -49,26 +49,26 @@ func (d *decision) nextTarget(g Guest, refused Refusals) string {
 	return ""
 }
 
-// whyReverted returns which node affinity rule would at once move a guest or one of its partners away from target, or
-// "".
-func (d *decision) whyReverted(g *Guest, target string, with []string) string {
-	for _, sid := range append([]string{g.SID()}, with...) {
+// whyRuleUndoesMove returns which node affinity rule would at once move a guest or one of its partners away from
+// target, or "".
+func (d *decision) whyRuleUndoesMove(g *Guest, target string, partners []string) string {
+	for _, sid := range append([]string{g.SID()}, partners...) {
 		o, of := d.placement().guests[sid], d.view.Rules.Of(sid)
 		if o == nil || of == nil || of.Affinity == nil || d.view.Resources[o.VMID] != pveconf.HAStarted {
 			continue
 		}
-		there, allowed := of.Affinity.Priority[target]
+		targetPriority, allowed := of.Affinity.Priority[target]
 		moved := *o
 		moved.Node = target
-		back := d.nextTarget(moved, d.view.Statuses[o.VMID].Refused)
-		switch better, named := of.Affinity.Priority[back]; {
-		case !named || allowed && better <= there:
+		nextNode := d.nextTarget(moved, d.view.Statuses[o.VMID].Refused)
+		switch nextPriority, named := of.Affinity.Priority[nextNode]; {
+		case !named || allowed && nextPriority <= targetPriority:
 		case !allowed && of.Affinity.Strict:
 			return fmt.Sprintf("HA rule '%s' does not allow %s on %s; add the node to the rule first",
 				of.Affinity.Rule, sid, target)
 		default:
 			return fmt.Sprintf("HA rule '%s' prefers %s, so HA would move %s there at once; "+
-				"run `sauh ha set %[3]s --failback=false` first, or change the rule", of.Affinity.Rule, back, sid)
+				"run `sauh ha set %[3]s --failback=false` first, or change the rule", of.Affinity.Rule, nextNode, sid)
 		}
 	}
 	return ""
@@ -81,5 +81,5 @@ func (p Assessment) WhyHAReverts(id model.VMID, target string) string {
 		return ""
 	}
 	_, with := p.d.placement().planner.Check(g.SID(), target)
-	return p.d.whyReverted(&g, target, with)
+	return p.d.whyRuleUndoesMove(&g, target, with)
 }

@@ -71,7 +71,7 @@ type outbox struct {
 	actionTracker
 	now  time.Duration
 	list []Action
-	next time.Duration // 0: no wake
+	next time.Duration // when the next evaluation is due; 0 for no timer
 }
 
 // add issues a, unless an action with its key is pending or backing off.
@@ -88,7 +88,7 @@ func (o *outbox) add(a Action) {
 	o.list = append(o.list, a)
 }
 
-// wake requests a wake no later than at.
+// wake requests another evaluation no later than at.
 func (o *outbox) wake(at time.Duration) {
 	if o.next == 0 || at < o.next {
 		o.next = at

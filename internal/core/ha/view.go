@@ -125,7 +125,8 @@ type Replica struct {
 	Replaces int64
 }
 
-// tied reports whether no other node could start the guest. It then keeps running regardless of the lease.
+// tied reports whether no other node could start the guest, because it needs a local disk or device and has no
+// replicas. It then keeps running regardless of the lease.
 func (g *Guest) tied() bool { return g.needsLocal() && g.Replicas == nil }
 
 // needsLocal reports whether the guest cannot run without something that only its node has.
@@ -142,8 +143,8 @@ func (g *Guest) usableReplicas() []Replica {
 // SID is the name of the guest's service, "vm:100".
 func (g Guest) SID() string { return sid(g.Kind, g.VMID) }
 
-// live reports whether the guest can migrate live.
-func (g Guest) live() bool { return g.Kind != KindContainer && g.NoLive == "" }
+// canLiveMigrate reports whether the guest can migrate live.
+func (g Guest) canLiveMigrate() bool { return g.Kind != KindContainer && g.NoLive == "" }
 
 // Protected is a guest's protection record, protected/<vmid>: the store's record of which node may run that HA-managed
 // guest.

@@ -68,8 +68,8 @@ func (w *Worker) setView(now time.Duration, v LocalView) {
 			w.guests[id] = t
 		}
 	}
-	if able := v.Quorate && v.LeaseValid; able || !w.isolated {
-		w.isolated, w.since = !able, now
+	if operational := v.Quorate && v.LeaseValid; operational || !w.isolated {
+		w.isolated, w.since = !operational, now
 	}
 }
 
@@ -105,7 +105,7 @@ func (w *Worker) done(now time.Duration, a Action) {
 	if s, ok := a.(SetStatus); ok {
 		w.change(s.VMID, func(t *guestState) { t.unreported, t.reporting = max(t.unreported-t.reporting, 0), 0 })
 	}
-	id, ok := subject(a)
+	id, ok := actionGuest(a)
 	if !ok {
 		return
 	}
@@ -123,7 +123,7 @@ func (w *Worker) done(now time.Duration, a Action) {
 }
 
 func (w *Worker) failed(now time.Duration, ev ActionFailed) {
-	id, ok := subject(ev.Action)
+	id, ok := actionGuest(ev.Action)
 	if !ok {
 		w.tracker.failed(now, ev, w.p)
 		return

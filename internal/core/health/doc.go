@@ -1,5 +1,6 @@
 // Package health judges the health of a storage or a guest network as one node sees it, and of a running guest. From
-// timed observations, it concludes lost or available, down or up, unresponsive or panicked, and gives the reason.
+// timed observations, it decides whether a storage is lost or available, whether a network link is down or up, and
+// whether a guest is unresponsive or has panicked. Each verdict comes with a reason.
 //
 // It is pure: internal/ha/health runs the probes and reads the clock, and internal/core/ha decides what to do about a
 // fault.
@@ -19,7 +20,7 @@ type Params struct {
 	// ProbeEvery is the interval between the probes of a storage.
 	ProbeEvery time.Duration
 	// LostAfter is the time without a successful probe after which a storage is lost. Hanging and failing probes share
-	// one rule, so that nodes with the same fault detect it within Spread of each other.
+	// one rule, so that nodes with the same fault detect it at nearly the same time ([Params.Spread]).
 	LostAfter time.Duration
 	// ErrorThreshold is the number of failures that make a storage lost even if some probes succeed. It counts
 	// consecutive failed probes plus guests with an I/O error within ErrorWindow. Guests must have been reporting
@@ -45,7 +46,8 @@ func DefaultParams() Params {
 	return Params{
 		Tick: time.Second,
 		// A storage is lost 12 to 15 s after it begins to hang or fail. Its guests should run elsewhere within 30 s:
-		// the manager waits for Spread, which leaves 9 s for the relocation on a busy machine.
+		// the HA manager waits 6 s (Spread) for other nodes to report the same fault, which leaves 9 s for the
+		// relocation on a busy machine.
 		ProbeEvery: 3 * time.Second, LostAfter: 12 * time.Second, ErrorThreshold: 3, ErrorWindow: 15 * time.Second,
 		SuccessThreshold: 10, // 30 s; guests that moved back too early might have to leave again
 		// A switch reconverges, or a bond fails over, in less than 3 s.

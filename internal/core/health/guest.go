@@ -66,17 +66,17 @@ type Condition struct {
 
 // Guest tracks the health of a guest with a running QEMU. It is not safe for concurrent use. Create it with [NewGuest].
 type Guest struct {
-	p          Params
-	running    bool
-	holdReason string // why failed pings are ignored, or ""
-	panicked   string // description of the panic, or ""
+	p           Params
+	running     bool
+	holdReason  string // why failed pings are ignored, or ""
+	panicReason string // description of the panic, or ""
 	// the panic was seen before an agent restart or on another node, so the guest may have rebooted since
-	inherited   bool
-	agentReady  bool
-	misses      int
-	lastFailure string
-	run         int // incremented to discard the failure of a pending ping
-	boot        int // incremented to discard its response, too
+	panicInherited bool
+	agentReady     bool
+	missedPings    int
+	lastFailure    string
+	run            int // incremented to discard the failure of a pending ping
+	boot           int // incremented to discard its response, too
 }
 
 // Ping identifies a pending ping.
@@ -90,21 +90,22 @@ func (g *Guest) Observe(i Incident) {
 	switch i.Kind {
 	case StatusKnown:
 		g.setRunning(i.Status == "running")
-		if i.Status == "guest-panicked" && g.panicked == "" {
-			g.panicked = "the guest is paused after a kernel panic"
+		if i.Status == "guest-panicked" && g.panicReason == "" {
+			g.panicReason = "the guest is paused after a kernel panic"
 		}
 	case Panicked:
-		g.panicked, g.inherited = "the guest kernel panicked", false
+		g.panicReason, g.panicInherited = "the guest kernel panicked", false
 	case PanickedBefore:
-		if g.panicked == "" {
-			g.panicked, g.inherited = "the guest kernel panicked (detected before this agent started)", true
+		if g.panicReason == "" {
+			g.panicReason, g.panicInherited = "the guest kernel panicked (detected before this agent started)", true
 		}
 	case PanickedElsewhere:
-		if g.panicked == "" && g.boot == 0 && !g.agentReady {
-			g.panicked, g.inherited = "the guest kernel panicked (detected on the node that it was migrated from)", true
+		if g.panicReason == "" && g.boot == 0 && !g.agentReady {
+			g.panicReason, g.panicInherited = "the guest kernel panicked (detected on the node that it was "+
+				"migrated from)", true
 		}
 	case Reset:
-		g.panicked, g.agentReady, g.misses = "", false, 0
+		g.panicReason, g.agentReady, g.missedPings = "", false, 0
 		g.run++
 		g.boot++
 	case Stopped:
@@ -117,7 +118,7 @@ func (g *Guest) Observe(i Incident) {
 
 func (g *Guest) setRunning(running bool) {
 	if g.running != running {
-		g.running, g.misses = running, 0
+		g.running, g.missedPings = running, 0
 		g.run++
 	}
 }
@@ -126,7 +127,7 @@ func (g *Guest) setRunning(running bool) {
 // it.
 func (g *Guest) Hold(why string) {
 	if g.holdReason != why {
-		g.holdReason, g.misses = why, 0
+		g.holdReason, g.missedPings = why, 0
 		g.run++
 	}
 }
@@ -142,12 +143,12 @@ func (g *Guest) EndPing(q Ping, failure string) {
 	switch {
 	case q.boot != g.boot:
 	case failure == "":
-		g.agentReady, g.misses = true, 0
-		if g.inherited {
-			g.panicked, g.inherited = "", false // a panicked kernel would not respond
+		g.agentReady, g.missedPings = true, 0
+		if g.panicInherited {
+			g.panicReason, g.panicInherited = "", false // a panicked kernel would not respond
 		}
 	case q.run == g.run:
-		g.misses, g.lastFailure = g.misses+1, failure
+		g.missedPings, g.lastFailure = g.missedPings+1, failure
 	}
 }
 
@@ -155,12 +156,12 @@ func (g *Guest) EndPing(q Ping, failure string) {
 func (g *Guest) Condition() Condition {
 	c := Condition{AgentReady: g.agentReady}
 	switch {
-	case g.panicked != "":
-		c.Fault, c.Reason = FaultPanicked, g.panicked
-	case g.agentReady && g.misses >= g.p.MaxMissedPings:
+	case g.panicReason != "":
+		c.Fault, c.Reason = FaultPanicked, g.panicReason
+	case g.agentReady && g.missedPings >= g.p.MaxMissedPings:
 		c.Fault, c.Reason = FaultUnresponsive,
 			fmt.Sprintf("the guest agent did not respond to %d consecutive requests: %s",
-				g.misses, g.lastFailure)
+				g.missedPings, g.lastFailure)
 	}
 	return c
 }

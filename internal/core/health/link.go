@@ -26,13 +26,13 @@ type NIC struct {
 
 // Link tracks the uplink of a guest bridge. It is not safe for concurrent use. Create it with [NewLink].
 type Link struct {
-	p         Params
-	stopwatch stopwatch
-	existed   bool          // a bridge that never existed is a guest's configuration error, not a node fault
-	hadNIC    bool          // a bridge that never had a NIC has no link to lose
-	changing  bool          // the observations contradict the verdict
-	since     time.Duration // for how long, without interruption
-	verdict   Verdict
+	p           Params
+	stopwatch   stopwatch
+	existed     bool          // a bridge that never existed is a guest's configuration error, not a node fault
+	hadNIC      bool          // a bridge that never had a NIC has no link to lose
+	changing    bool          // the observations contradict the verdict
+	changingFor time.Duration // for how long, without interruption
+	verdict     Verdict
 }
 
 // NewLink returns a link that counts as up.
@@ -48,15 +48,15 @@ func (l *Link) Evaluate(now time.Time, b Bridge) Verdict {
 	case (reason != "") == l.verdict.Lost:
 		l.changing = false
 	case !l.changing:
-		l.changing, l.since = true, 0
+		l.changing, l.changingFor = true, 0
 	default:
-		l.since += d
+		l.changingFor += d
 	}
 	switch {
 	case !l.changing:
-	case reason != "" && l.since >= l.p.LinkDown:
+	case reason != "" && l.changingFor >= l.p.LinkDown:
 		l.verdict, l.changing = Verdict{true, reason}, false
-	case reason == "" && l.since >= l.p.LinkUp:
+	case reason == "" && l.changingFor >= l.p.LinkUp:
 		l.verdict, l.changing = Verdict{}, false
 	}
 	return l.verdict

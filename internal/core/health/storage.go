@@ -120,8 +120,8 @@ func (s *Storage) Unconfirmed() bool {
 	return s.verdict.Lost || !s.everSucceeded || s.failures > 0 || s.probing && s.waited >= s.p.ProbeEvery
 }
 
-// Returning reports whether a lost storage shows no current fault: it responds again, or its state is unknown. A new
-// fault takes as long to detect as the first one, so that other nodes that share it detect it too.
+// Returning reports whether a storage that still counts as lost shows no current fault: it responds again, or its state
+// is unknown. A new fault takes as long to detect as the first one, so that other nodes that share it detect it too.
 func (s *Storage) Returning() bool { return s.verdict.Lost && s.fault() == "" }
 
 // fault returns why the storage should count as lost, or "".

@@ -77,7 +77,7 @@ type SinceHeard struct {
 // node's statements that it ran a guest during some period.
 type Detector struct {
 	self, boot string
-	began      time.Duration // earlier activity is not compared
+	startedAt  time.Duration // earlier activity is not compared
 	sampled    time.Duration // time of the last OwnSample
 	awakeSince time.Duration // start of the current period without a pause longer than MaxGap
 	pruned     time.Duration
@@ -91,16 +91,16 @@ type Detector struct {
 
 // peer is another member.
 type peer struct {
-	boot      string // "" until one is confirmed
-	seq       [networks]uint64
-	lastHeard [networks]time.Duration
-	ever      bool
-	claimsSeq uint64        // the last heartbeat whose claims were processed
-	echo      Echo          // the echo to send to it
-	echoed    time.Duration // send time of the newest message of this node that it has echoed
-	sent      time.Duration // send time of its newest message, on its clock
-	floor     time.Duration // local time before which its claims are not compared, because a clock may have stopped
-	offset    offset
+	boot        string // "" until one is confirmed
+	seq         [networks]uint64
+	lastHeard   [networks]time.Duration
+	everHeard   bool
+	claimsSeq   uint64        // the last heartbeat whose claims were processed
+	echo        Echo          // the echo to send to it
+	echoed      time.Duration // send time of the newest message of this node that it has echoed
+	sent        time.Duration // send time of its newest message, on its clock
+	compareFrom time.Duration // local time before which its claims are not compared, because a clock may have stopped
+	offset      offset
 	// resumedAt is the local time at which its messages resumed after a gap. Its clock may have stopped meanwhile, so
 	// synced is false and its claims are not compared until it echoes a message sent since then.
 	resumedAt time.Duration
@@ -117,7 +117,7 @@ type suspicion struct {
 	x, y *run
 }
 
-// run is a claim and its node.
+// run is one period in which a node ran a guest: a claim and the node that made it.
 type run struct {
 	Claim
 	node string
@@ -127,7 +127,7 @@ type run struct {
 // unacknowledged when the agent last stopped.
 func NewDetector(now time.Duration, self, boot string, alarms []Alarm) *Detector {
 	d := &Detector{
-		self: self, boot: boot, began: now, sampled: now, awakeSince: now, pruned: now,
+		self: self, boot: boot, startedAt: now, sampled: now, awakeSince: now, pruned: now,
 		peers: map[string]*peer{}, guests: map[model.VMID][]*run{}, alarms: map[pair]*Alarm{},
 		acked:      map[pair]time.Duration{},
 		suspicions: map[pair]suspicion{},
@@ -150,7 +150,7 @@ func (d *Detector) Step(now time.Duration, ev Event) []Alarm {
 	case Members:
 		d.setMembers(now, ev.Names)
 	case Found:
-		return d.found(now, ev)
+		return d.strayProcessAlarm(now, ev)
 	case Acknowledge:
 		for p, a := range d.alarms {
 			if a.ID == ev.ID {
@@ -195,7 +195,7 @@ func (d *Detector) SinceHeard(now time.Duration, node string) (s SinceHeard, ok 
 	for n := range p.lastHeard {
 		s.Networks[n] = since(p.lastHeard[n])
 	}
-	s.Any, s.Ever = min(s.Networks[Management], s.Networks[Cluster]), p.ever
+	s.Any, s.Ever = min(s.Networks[Management], s.Networks[Cluster]), p.everHeard
 	return s, true
 }
 
@@ -237,9 +237,9 @@ func (d *Detector) receive(now time.Duration, network Network, m Message) {
 		return
 	}
 	p.updateEcho(now, m)
-	fresh := m.Echo.Boot == d.boot && m.Echo.Sent <= now
+	echoesThisBoot := m.Echo.Boot == d.boot && m.Echo.Sent <= now
 	switch {
-	case m.Boot != p.boot && (!fresh || m.Echo.Sent < d.began || m.Echo.Sent <= p.echoed):
+	case m.Boot != p.boot && (!echoesThisBoot || m.Echo.Sent < d.startedAt || m.Echo.Sent <= p.echoed):
 		d.counters.Unconfirmed++
 		return
 	case m.Boot != p.boot:
@@ -254,22 +254,22 @@ func (d *Detector) receive(now time.Duration, network Network, m Message) {
 		return
 	}
 	d.counters.Accepted++
-	if now-p.last() > MaxGap || !p.ever {
+	if now-p.last() > MaxGap || !p.everHeard {
 		p.resumedAt, p.synced = now, false
 	}
-	p.seq[network], p.lastHeard[network], p.ever = m.Seq, now, true
+	p.seq[network], p.lastHeard[network], p.everHeard = m.Seq, now, true
 	p.sent = max(p.sent, m.Sent)
-	if fresh {
+	if echoesThisBoot {
 		p.echoed = max(p.echoed, m.Echo.Sent)
 		if !p.synced && m.Echo.Sent >= p.resumedAt {
 			p.synced = true
 			if !p.offset.resume(now) {
-				p.floor = now
+				p.compareFrom = now
 			}
 		}
 	}
 	if p.synced {
-		d.boundOffset(now, p, m, fresh)
+		d.boundOffset(now, p, m, echoesThisBoot)
 	}
 	if m.Seq == p.claimsSeq {
 		return // the same heartbeat has already arrived over the other network
@@ -278,8 +278,9 @@ func (d *Detector) receive(now time.Duration, network Network, m Message) {
 	d.addClaims(now, m.From, m.Claims)
 }
 
-// updateEcho records the sender's newest message. It switches to another boot only after two heartbeats without a
-// message from the current one, so that replays of an old boot cannot interfere.
+// updateEcho records the sender's newest message, to be echoed back like an NTP originate timestamp. It switches to
+// another boot only after two heartbeats without a message from the current one, so that replays of an old boot cannot
+// interfere.
 func (p *peer) updateEcho(now time.Duration, m Message) {
 	if m.Boot == p.echo.Boot && m.Sent > p.echo.Sent || m.Boot != p.echo.Boot && now-p.echo.Arrived > 2*Interval ||
 		p.echo.Boot == "" {
@@ -288,14 +289,14 @@ func (p *peer) updateEcho(now time.Duration, m Message) {
 }
 
 // boundOffset narrows the bounds on the sender's clock offset.
-func (d *Detector) boundOffset(now time.Duration, p *peer, m Message, fresh bool) {
+func (d *Detector) boundOffset(now time.Duration, p *peer, m Message, echoesThisBoot bool) {
 	b := bounds{lo: math.MinInt64, hi: now - m.Sent}
-	if fresh && now-m.Echo.Sent <= 2*window {
+	if echoesThisBoot && now-m.Echo.Sent <= 2*window {
 		b.lo = m.Echo.Sent - m.Echo.Arrived
 	}
 	if !p.offset.add(now, b) {
 		d.counters.ClockBreaks++
-		p.floor = now
+		p.compareFrom = now
 	}
 }
 
@@ -375,12 +376,12 @@ func (d *Detector) since(r *run) time.Duration {
 	return max(r.Since, p.sent-horizon)
 }
 
-// floor returns the local time before which the runs of two nodes are not compared.
-func (d *Detector) floor(key pair) time.Duration {
-	floor := max(d.began, d.acked[key])
+// compareFrom returns the local time before which the runs of two nodes are not compared.
+func (d *Detector) compareFrom(key pair) time.Duration {
+	floor := max(d.startedAt, d.acked[key])
 	for _, node := range []string{key.a, key.b} {
 		if p := d.peers[node]; p != nil {
-			floor = max(floor, p.floor)
+			floor = max(floor, p.compareFrom)
 		}
 	}
 	return floor
@@ -411,7 +412,7 @@ func (d *Detector) checkOverlap(x, y *run) (Alarm, bool) {
 	if !okx || !oky {
 		return Alarm{}, false
 	}
-	overlap := d.overlap(x, y, bx, by, d.floor(pairOf(x.VMID, x.node, y.node)))
+	overlap := d.overlap(x, y, bx, by, d.compareFrom(pairOf(x.VMID, x.node, y.node)))
 	if overlap <= Tolerance {
 		return Alarm{}, false
 	}
@@ -443,8 +444,8 @@ func (d *Detector) confirm(now time.Duration) []Alarm {
 	return raised
 }
 
-// found raises an alarm for a stray process, unless there is one for that guest and the two nodes.
-func (d *Detector) found(now time.Duration, f Found) []Alarm {
+// strayProcessAlarm raises an alarm for a stray process, unless there is one for that guest and the two nodes.
+func (d *Detector) strayProcessAlarm(now time.Duration, f Found) []Alarm {
 	key := pairOf(f.VMID, d.self, f.Owner)
 	if d.alarms[key] != nil {
 		return nil

@@ -125,7 +125,7 @@ func decode(b []byte) (Message, error) {
 	r := reader{b: b}
 	m := Message{Network: Network(r.byte())}
 	m.From, m.To, m.Boot, m.Echo.Boot = r.text(maxName), r.text(maxName), r.text(maxBoot), r.text(maxBoot)
-	m.Epoch, m.Seq = r.word(), r.word()
+	m.Epoch, m.Seq = r.uint64(), r.uint64()
 	m.Sent, m.Sampled, m.Echo.Sent, m.Echo.Arrived = r.time(), r.time(), r.time(), r.time()
 	for range int(r.byte())<<8 | int(r.byte()) {
 		if r.bad {
@@ -157,18 +157,18 @@ func (r *reader) take(n int) []byte {
 
 func (r *reader) byte() byte { return r.take(1)[0] }
 
-func (r *reader) word() uint64 { return binary.BigEndian.Uint64(r.take(8)) }
+func (r *reader) uint64() uint64 { return binary.BigEndian.Uint64(r.take(8)) }
 
-func (r *reader) text(most int) string {
+func (r *reader) text(maxLen int) string {
 	n := int(r.byte())
-	r.bad = r.bad || n > most
+	r.bad = r.bad || n > maxLen
 	return string(r.take(n))
 }
 
 // maxTime is the largest accepted time, a century, so that sums of times cannot overflow.
 const maxTime = 100 * 365 * 24 * time.Hour
 
-func (r *reader) time() time.Duration { return r.checked(time.Duration(r.word())) }
+func (r *reader) time() time.Duration { return r.checked(time.Duration(r.uint64())) }
 
 func (r *reader) checked(d time.Duration) time.Duration {
 	if d < 0 || d > maxTime {

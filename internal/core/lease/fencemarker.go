@@ -18,8 +18,8 @@ func FormatFenceMarker(epoch uint64) []byte { return []byte(strconv.FormatUint(e
 
 // ParseFenceMarker parses a fence marker; ok is false for any other content, including a partial write.
 func ParseFenceMarker(b []byte) (epoch uint64, ok bool) {
-	digits, whole := strings.CutSuffix(string(b), "\n")
-	if !whole || digits == "" || digits[0] < '0' || digits[0] > '9' {
+	digits, complete := strings.CutSuffix(string(b), "\n")
+	if !complete || digits == "" || digits[0] < '0' || digits[0] > '9' {
 		return 0, false
 	}
 	epoch, err := strconv.ParseUint(digits, 10, 64)

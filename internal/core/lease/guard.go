@@ -120,8 +120,8 @@ func (Kill) isGuardAction()   {}
 func (Feed) isGuardAction()   {}
 func (Reset) isGuardAction()  {}
 
-// member is a group, its state and the time at which it entered that state.
-type member struct {
+// trackedGroup is a group, its state and the time at which it entered that state.
+type trackedGroup struct {
 	Group
 	state GroupState
 	since time.Duration
@@ -137,12 +137,12 @@ type Guard struct {
 	deadline    time.Duration
 	newestEpoch uint64 // the newest epoch seen, from any source
 
-	members []member // sorted by name
+	groups []trackedGroup // sorted by name
 
-	opened      bool          // the watchdog was fed at least once
-	fedAt       time.Duration // no feed happened after this time
-	resetReason string        // why the machine is being reset; never cleared
-	resetAt     time.Duration // when Reset was last requested
+	watchdogArmed bool          // the watchdog was fed at least once
+	fedAt         time.Duration // no feed happened after this time
+	resetReason   string        // why the machine is being reset; never cleared
+	resetAt       time.Duration // when Reset was last requested
 }
 
 // NewGuard returns a guard that starts at now. Without a watchdog, a hung guard protects nothing. inherited are the
@@ -151,7 +151,7 @@ type Guard struct {
 func NewGuard(p Params, watchdog bool, now time.Duration, inherited []Group) Guard {
 	g := Guard{p: p, watchdog: watchdog, fedAt: now}
 	for _, f := range inherited {
-		g.put(member{Group: f, state: Freezing, since: now})
+		g.put(trackedGroup{Group: f, state: Freezing, since: now})
 		g.newestEpoch = max(g.newestEpoch, f.Epoch)
 	}
 	return g
@@ -172,7 +172,7 @@ func (g Guard) Step(now time.Duration, ev GuardEvent) (Guard, []GuardAction, err
 // Retime returns the guard with other timings. The caller has just armed and fed the watchdog, if there is one, with a
 // timeout of p.Watchdog.
 func (g Guard) Retime(now time.Duration, p Params) Guard {
-	g.p, g.opened, g.fedAt = p, g.watchdog, now
+	g.p, g.watchdogArmed, g.fedAt = p, g.watchdog, now
 	g.deadline = min(g.deadline, now+p.Lease)
 	return g
 }
@@ -184,7 +184,7 @@ func (g Guard) Params() Params { return g.p }
 func (g Guard) Next(now time.Duration) time.Duration {
 	const confirmInterval = 10 * time.Millisecond // for polling an unconfirmed freeze or kill
 	at := now + g.p.feedEvery()
-	for _, m := range g.members {
+	for _, m := range g.groups {
 		switch m.state {
 		case Freezing, Killing:
 			return now + min(confirmInterval, g.p.feedEvery())
@@ -199,7 +199,7 @@ func (g Guard) Next(now time.Duration) time.Duration {
 // FenceMarkers returns the sorted paths of the markers to read now: those of freezing and frozen groups.
 func (g Guard) FenceMarkers() []string {
 	var paths []string
-	for _, m := range g.members {
+	for _, m := range g.groups {
 		if m.state == Frozen || m.state == Freezing {
 			paths = append(paths, m.FenceMarkers...)
 		}
@@ -210,8 +210,8 @@ func (g Guard) FenceMarkers() []string {
 
 // Groups returns all groups, sorted by name.
 func (g Guard) Groups() []GroupStatus {
-	out := make([]GroupStatus, 0, len(g.members))
-	for _, m := range g.members {
+	out := make([]GroupStatus, 0, len(g.groups))
+	for _, m := range g.groups {
 		out = append(out, GroupStatus{Group: m.Group, State: m.state})
 	}
 	return out
@@ -225,16 +225,16 @@ func (g Guard) Lease() (epoch uint64, deadline time.Duration, ok bool) {
 // Epoch returns the newest epoch that the guard has seen.
 func (g Guard) Epoch() uint64 { return g.newestEpoch }
 
-// Clean reports whether all groups of earlier epochs are gone.
+// Clean reports whether all groups of epochs before epoch are gone, so that the node may register again.
 func (g Guard) Clean(epoch uint64) bool {
-	return !slices.ContainsFunc(g.members, func(m member) bool { return m.Epoch < epoch })
+	return !slices.ContainsFunc(g.groups, func(m trackedGroup) bool { return m.Epoch < epoch })
 }
 
 // Resetting returns the reason why the machine is being reset, or "".
 func (g Guard) Resetting() string { return g.resetReason }
 
 func (g Guard) clone() Guard {
-	g.members = slices.Clone(g.members)
+	g.groups = slices.Clone(g.groups)
 	return g
 }
 
@@ -284,7 +284,7 @@ func (g *Guard) protect(now time.Duration, p Group) error {
 	case g.resetReason != "":
 		return model.Errorf(model.ErrUnavailable, "cannot protect guest %s: the node is being reset: %s",
 			p.Name, g.resetReason)
-	case g.watchdog && !g.opened:
+	case g.watchdog && !g.watchdogArmed:
 		return model.Errorf(model.ErrUnavailable, "cannot protect guest %s: the watchdog is not armed yet", p.Name)
 	case !g.leased || now >= g.freezeAt():
 		return model.Errorf(model.ErrUnavailable, "cannot protect guest %s: this node has no valid lease", p.Name)
@@ -295,9 +295,9 @@ func (g *Guard) protect(now time.Duration, p Group) error {
 		return model.Errorf(model.ErrUnavailable,
 			"cannot protect guest %s: the remaining lease is too short for the watchdog; retry in a second", p.Name)
 	}
-	m := member{Group: p, state: Running, since: now}
+	m := trackedGroup{Group: p, state: Running, since: now}
 	if i, found := g.find(p.Name); found {
-		old := g.members[i]
+		old := g.groups[i]
 		if old.state == Killing {
 			return model.Errorf(model.ErrBusy,
 				"cannot protect guest %s: its processes from epoch %d are still being killed", p.Name, old.Epoch)
@@ -316,13 +316,13 @@ func (g *Guard) unprotect(now time.Duration, name string) error {
 	if !found {
 		return nil
 	}
-	if g.members[i].state != Running || !g.mayRun(now) {
+	if g.groups[i].state != Running || !g.mayRun(now) {
 		return model.Errorf(model.ErrBusy,
 			"cannot release guest %s: it is %s; it resumes when the lease is renewed, or is killed if the node "+
 				"was fenced",
-			name, g.members[i].state)
+			name, g.groups[i].state)
 	}
-	g.members = slices.Delete(g.members, i, i+1)
+	g.groups = slices.Delete(g.groups, i, i+1)
 	return nil
 }
 
@@ -337,14 +337,14 @@ func (g *Guard) fence(now time.Duration, epoch uint64) {
 
 // killBefore marks all groups of earlier epochs for killing.
 func (g *Guard) killBefore(now time.Duration, epoch uint64) {
-	for i := range g.members {
-		if g.members[i].Epoch < epoch {
-			g.members[i].enter(Killing, now)
+	for i := range g.groups {
+		if g.groups[i].Epoch < epoch {
+			g.groups[i].enter(Killing, now)
 		}
 	}
 }
 
-func (m *member) enter(s GroupState, now time.Duration) {
+func (m *trackedGroup) enter(s GroupState, now time.Duration) {
 	if m.state != s {
 		m.state, m.since = s, now
 	}
@@ -352,22 +352,22 @@ func (m *member) enter(s GroupState, now time.Duration) {
 
 func (g *Guard) done(now time.Duration, ev Done) {
 	for _, name := range ev.Frozen {
-		if i, found := g.find(name); found && g.members[i].state == Freezing {
-			g.members[i].enter(Frozen, now)
+		if i, found := g.find(name); found && g.groups[i].state == Freezing {
+			g.groups[i].enter(Frozen, now)
 		}
 	}
 	for _, name := range ev.ThawFailed {
-		if i, found := g.find(name); found && g.members[i].state == Running {
-			g.members[i].enter(Freezing, now)
+		if i, found := g.find(name); found && g.groups[i].state == Running {
+			g.groups[i].enter(Freezing, now)
 		}
 	}
 	for _, name := range ev.Dead {
-		if i, found := g.find(name); found && g.members[i].state == Killing {
-			g.members = slices.Delete(g.members, i, i+1)
+		if i, found := g.find(name); found && g.groups[i].state == Killing {
+			g.groups = slices.Delete(g.groups, i, i+1)
 		}
 	}
 	if ev.Fed {
-		g.opened, g.fedAt = true, now
+		g.watchdogArmed, g.fedAt = true, now
 	}
 }
 
@@ -376,8 +376,8 @@ func (g *Guard) reconcile(now time.Duration) []GuardAction {
 	g.checkReset(now)
 	var actions []GuardAction
 	run := g.mayRun(now)
-	for i := range g.members {
-		m := &g.members[i]
+	for i := range g.groups {
+		m := &g.groups[i]
 		switch {
 		case m.state == Killing:
 			actions = append(actions, Kill{Group: m.Group})
@@ -393,7 +393,7 @@ func (g *Guard) reconcile(now time.Duration) []GuardAction {
 		g.resetAt = now
 		actions = append(actions, Reset{Reason: g.resetReason})
 	}
-	if g.mayFeed(now) && (!g.opened || now >= g.fedAt+g.p.feedEvery()) {
+	if g.mayFeed(now) && (!g.watchdogArmed || now >= g.fedAt+g.p.feedEvery()) {
 		g.fedAt = now
 		actions = append(actions, Feed{})
 	}
@@ -403,8 +403,8 @@ func (g *Guard) reconcile(now time.Duration) []GuardAction {
 // checkReset decides to reset the machine if the lease ends for a group that requires a reset, or if a freeze or kill
 // is not confirmed in time.
 func (g *Guard) checkReset(now time.Duration) {
-	for i := range g.members {
-		m := &g.members[i]
+	for i := range g.groups {
+		m := &g.groups[i]
 		reason := ""
 		switch {
 		case m.state == Killing && now >= m.since+g.p.Watchdog:
@@ -441,10 +441,10 @@ func (g *Guard) mayFeed(now time.Duration) bool {
 	if !g.watchdog || g.resetReason != "" {
 		return false
 	}
-	covered := g.leased && now+g.p.Watchdog+g.p.feedSlack() <= g.deadline
-	for _, m := range g.members {
+	leaseOutlastsWatchdog := g.leased && now+g.p.Watchdog+g.p.feedSlack() <= g.deadline
+	for _, m := range g.groups {
 		safe := m.state == Frozen && (m.OnDeadline == FreezeGroup || m.BlockNetwork)
-		if m.state == Killing || (!safe && !covered) {
+		if m.state == Killing || (!safe && !leaseOutlastsWatchdog) {
 			return false
 		}
 	}
@@ -452,16 +452,16 @@ func (g *Guard) mayFeed(now time.Duration) bool {
 }
 
 func (g *Guard) find(name string) (int, bool) {
-	return slices.BinarySearchFunc(g.members, name, func(m member, name string) int {
+	return slices.BinarySearchFunc(g.groups, name, func(m trackedGroup, name string) int {
 		return strings.Compare(m.Name, name)
 	})
 }
 
-func (g *Guard) put(m member) {
+func (g *Guard) put(m trackedGroup) {
 	i, found := g.find(m.Name)
 	if found {
-		g.members[i] = m
+		g.groups[i] = m
 		return
 	}
-	g.members = slices.Insert(g.members, i, m)
+	g.groups = slices.Insert(g.groups, i, m)
 }

@@ -76,7 +76,7 @@ func (b Balancer) Step(
 	now time.Duration, c Cluster, p BalanceParams,
 ) (next Balancer, moves []Move, wake time.Duration) {
 	pl := NewPlanner(c)
-	if !pl.uneven(p) {
+	if !pl.isImbalanced(p) {
 		b.unbalanced = false
 		return b, nil, 0
 	}

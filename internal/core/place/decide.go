@@ -53,8 +53,8 @@ func (p *Planner) query(r Request) query {
 	return q
 }
 
-// addPartnerNeeds adds the needs of the partners that would follow the guest. With Best, those are only the HA partners
-// whose node has failed.
+// addPartnerNeeds adds the needs of the partners (guests that a positive affinity rule keeps with it) that would follow
+// the guest. With Best, as in a recovery, those are only the HA partners whose node has failed.
 func (p *Planner) addPartnerNeeds(q *query) {
 	own := q.storages
 	for _, i := range q.partners.together {
@@ -75,11 +75,11 @@ type decision struct {
 	eligible []int
 }
 
-// decide finds a node for q, and leaves the reasons for refused nodes in p.s.why.
+// decide finds a node for q, and leaves the reasons for refused nodes in p.scratch.why.
 func (p *Planner) decide(q *query) decision {
 	if q.rules == nil && q.prefer == Stay && p.isOnline(q.node) && (q.home < 0 || q.home == q.node) {
-		clear(p.s.penalty)
-		clear(p.s.score)
+		clear(p.scratch.penalty)
+		clear(p.scratch.score)
 		return decision{node: q.node, stay: true}
 	}
 	d := p.search(q)
@@ -98,8 +98,8 @@ func (p *Planner) decide(q *query) decision {
 // search tries the priority classes of the guest's node affinity, highest first.
 func (p *Planner) search(q *query) decision {
 	p.applyRules(q)
-	ok := p.acceptable(q)
-	if q.prefer == Stay && q.noFailback && ok {
+	mayStay := p.acceptable(q)
+	if q.prefer == Stay && q.noFailback && mayStay {
 		return decision{node: q.node, stay: true}
 	}
 	classes := p.classesOf(q.rules)
@@ -107,7 +107,7 @@ func (p *Planner) search(q *query) decision {
 		if d, done := p.bestInClass(q, c); done {
 			return d
 		}
-		if q.prefer == Next || q.prefer == Stay && ok {
+		if q.prefer == Next || q.prefer == Stay && mayStay {
 			break
 		}
 	}
@@ -119,26 +119,27 @@ func (p *Planner) search(q *query) decision {
 
 // acceptable reports whether the guest violates no strict rule on its current node.
 func (p *Planner) acceptable(q *query) bool {
-	return p.isOnline(q.node) && p.s.allowed[q.node] && (p.s.why[q.node].kind == notRefused || p.s.together[q.node] > 0)
+	return p.isOnline(q.node) && p.scratch.allowed[q.node] &&
+		(p.scratch.why[q.node].kind == notRefused || p.scratch.together[q.node] > 0)
 }
 
 // applyRules records the effect of the rules on each node. Priorities and positive affinity are applied later.
 func (p *Planner) applyRules(q *query) {
-	clear(p.s.why)
-	clear(p.s.allowed)
-	clear(p.s.together)
-	clear(p.s.alreadyMiB)
-	clear(p.s.penalty)
-	clear(p.s.score)
+	clear(p.scratch.why)
+	clear(p.scratch.allowed)
+	clear(p.scratch.together)
+	clear(p.scratch.alreadyMiB)
+	clear(p.scratch.penalty)
+	clear(p.scratch.score)
 	for _, c := range p.classesOf(q.rules) {
 		for _, n := range c.nodes {
-			p.s.allowed[n] = true
+			p.scratch.allowed[n] = true
 		}
 	}
 	for _, i := range q.partners.together {
 		if n := p.destination(&p.guests[i]); n >= 0 {
-			p.s.together[n]++
-			p.s.alreadyMiB[n] += p.guests[i].MemoryMiB
+			p.scratch.together[n]++
+			p.scratch.alreadyMiB[n] += p.guests[i].MemoryMiB
 		}
 	}
 	for _, a := range q.partners.apart {
@@ -147,8 +148,8 @@ func (p *Planner) applyRules(q *query) {
 			continue
 		}
 		for _, n := range [2]int{g.node, g.target} {
-			if p.isOnline(n) && p.s.why[n].kind == notRefused {
-				p.s.why[n] = refusal{kind: keptApart, guest: a.guest, rule: a.rule}
+			if p.isOnline(n) && p.scratch.why[n].kind == notRefused {
+				p.scratch.why[n] = refusal{kind: keptApart, guest: a.guest, rule: a.rule}
 			}
 		}
 	}
@@ -172,25 +173,26 @@ func (p *Planner) applyGroupRule(q *query, g *rules.Group) {
 			taken[p.nodes[n].domains[level]]++
 		}
 	}
-	most := ""
+	busiestDomain := ""
 	for d, n := range taken {
-		if d != "" && (most == "" || n > taken[most] || n == taken[most] && d < most) {
-			most = d
+		if d != "" &&
+			(busiestDomain == "" || n > taken[busiestDomain] || n == taken[busiestDomain] && d < busiestDomain) {
+			busiestDomain = d
 		}
 	}
 	for _, n := range p.online {
 		d := p.nodes[n].domains[level]
-		bad := d == "" || g.Negative && taken[d] > 0 || !g.Negative && most != "" && d != most
+		violates := d == "" || g.Negative && taken[d] > 0 || !g.Negative && busiestDomain != "" && d != busiestDomain
 		switch {
-		case !bad:
+		case !violates:
 		case !g.Strict:
-			p.s.penalty[n] += g.Weight
-		case p.s.why[n].kind == notRefused && d == "":
-			p.s.why[n] = refusal{kind: noLabel, rule: g.Rule, text: string(g.Domain)}
-		case p.s.why[n].kind == notRefused && g.Negative:
-			p.s.why[n] = refusal{kind: domainTaken, rule: g.Rule, text: string(g.Domain)}
-		case p.s.why[n].kind == notRefused:
-			p.s.why[n] = refusal{kind: otherDomain, rule: g.Rule, text: string(g.Domain)}
+			p.scratch.penalty[n] += g.Weight
+		case p.scratch.why[n].kind == notRefused && d == "":
+			p.scratch.why[n] = refusal{kind: noLabel, rule: g.Rule, text: string(g.Domain)}
+		case p.scratch.why[n].kind == notRefused && g.Negative:
+			p.scratch.why[n] = refusal{kind: domainTaken, rule: g.Rule, text: string(g.Domain)}
+		case p.scratch.why[n].kind == notRefused:
+			p.scratch.why[n] = refusal{kind: otherDomain, rule: g.Rule, text: string(g.Domain)}
 		}
 	}
 }
@@ -215,26 +217,26 @@ func (p *Planner) occupiedNodes(g *guest, negative bool) []int {
 
 // bestInClass finds the best node of a priority class; done is false if there is none.
 func (p *Planner) bestInClass(q *query, c class) (d decision, done bool) {
-	left := p.s.eligible[:0]
+	candidates := p.scratch.eligible[:0]
 	for _, n := range c.nodes {
-		if p.s.why[n].kind == notRefused && q.prefer == Next && slices.Contains(q.tried, p.nodes[n].Name) {
-			p.s.why[n] = refusal{kind: triedBefore}
+		if p.scratch.why[n].kind == notRefused && q.prefer == Next && slices.Contains(q.tried, p.nodes[n].Name) {
+			p.scratch.why[n] = refusal{kind: triedBefore}
 		}
-		if p.s.why[n].kind == notRefused {
-			left = append(left, n)
+		if p.scratch.why[n].kind == notRefused {
+			candidates = append(candidates, n)
 		}
 	}
-	left = p.keepTogether(q, left)
-	if q.home >= 0 && slices.Contains(left, q.home) &&
+	candidates = p.keepTogether(q, candidates)
+	if q.home >= 0 && slices.Contains(candidates, q.home) &&
 		(q.home == q.node || p.checkCapacity(q, q.home).kind == notRefused) {
 		return decision{node: q.home, stay: q.home == q.node, eligible: []int{q.home}}, true
 	}
-	if q.prefer == Stay && q.node >= 0 && slices.Contains(left, q.node) {
+	if q.prefer == Stay && q.node >= 0 && slices.Contains(candidates, q.node) {
 		return decision{node: q.node, stay: true}, true
 	}
-	eligible := left[:0]
-	for _, n := range left {
-		if p.s.why[n] = p.checkCapacity(q, n); p.s.why[n].kind == notRefused {
+	eligible := candidates[:0]
+	for _, n := range candidates {
+		if p.scratch.why[n] = p.checkCapacity(q, n); p.scratch.why[n].kind == notRefused {
 			eligible = append(eligible, n)
 		}
 	}
@@ -247,30 +249,31 @@ func (p *Planner) bestInClass(q *query, c class) (d decision, done bool) {
 
 // keepTogether restricts nodes to the one with most of the guest's partners, if any has one.
 func (p *Planner) keepTogether(q *query, nodes []int) []int {
-	most := -1
+	bestNode := -1
 	for _, n := range nodes {
-		if t := p.s.together[n]; t > 0 && (most < 0 || t > p.s.together[most]) {
-			most = n
+		if t := p.scratch.together[n]; t > 0 && (bestNode < 0 || t > p.scratch.together[bestNode]) {
+			bestNode = n
 		}
 	}
-	if most < 0 && q.prefer == Best {
+	if bestNode < 0 && q.prefer == Best {
 		// If the partners are in a lower class, the guest starts there and they later move together. If it may not run
 		// on their node, it waits until they have left.
 		for _, n := range p.online {
-			if p.s.together[n] > 0 && p.s.allowed[n] && (most < 0 || p.s.together[n] > p.s.together[most]) {
-				most = n
+			if p.scratch.together[n] > 0 && p.scratch.allowed[n] &&
+				(bestNode < 0 || p.scratch.together[n] > p.scratch.together[bestNode]) {
+				bestNode = n
 			}
 		}
 	}
-	if most < 0 {
+	if bestNode < 0 {
 		return nodes
 	}
 	out := nodes[:0]
 	for _, n := range nodes {
-		if n == most {
+		if n == bestNode {
 			out = append(out, n)
 		} else {
-			p.s.why[n] = refusal{kind: keptTogether, node: most}
+			p.scratch.why[n] = refusal{kind: keptTogether, node: bestNode}
 		}
 	}
 	return out
@@ -280,7 +283,8 @@ func (p *Planner) keepTogether(q *query, nodes []int) []int {
 func (p *Planner) order(q *query, nodes []int) {
 	p.scores(q)
 	slices.SortFunc(nodes, func(a, b int) int {
-		return cmp.Or(cmp.Compare(p.s.penalty[a], p.s.penalty[b]), cmp.Compare(p.s.score[b], p.s.score[a]),
+		return cmp.Or(cmp.Compare(p.scratch.penalty[a], p.scratch.penalty[b]),
+			cmp.Compare(p.scratch.score[b], p.scratch.score[a]),
 			cmp.Compare(a, b))
 	})
 }
@@ -295,7 +299,7 @@ func (p *Planner) pick(q *query, ordered []int) int {
 	return ordered[0]
 }
 
-// scores fills p.s.score; higher is better. The guest's current load is excluded.
+// scores fills p.scratch.score; higher is better. The guest's current load is excluded.
 func (p *Planner) scores(q *query) {
 	if q.self >= 0 {
 		p.count(&p.guests[q.self], -1)
@@ -303,7 +307,7 @@ func (p *Planner) scores(q *query) {
 	}
 	if p.mode == Basic {
 		for _, n := range p.online {
-			p.s.score[n] = -float64(p.nodes[n].guests)
+			p.scratch.score[n] = -float64(p.nodes[n].guests)
 		}
 		return
 	}
@@ -321,7 +325,7 @@ func (p *Planner) scores(q *query) {
 		t.add(alternatives[i])
 	}
 	for i, n := range p.online {
-		p.s.score[n] = t.score(alternatives[i])
+		p.scratch.score[n] = t.score(alternatives[i])
 	}
 }
 
@@ -369,5 +373,5 @@ func (p *Planner) partnersMiBOn(q *query, n int) int64 {
 	if q.partnersMiB == 0 || q.prefer == Best {
 		return 0
 	}
-	return p.s.alreadyMiB[n]
+	return p.scratch.alreadyMiB[n]
 }

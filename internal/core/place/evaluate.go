@@ -24,7 +24,7 @@ func (p *Planner) Evaluate() []Move {
 		if d.node < 0 || d.stay || d.node == g.node {
 			continue
 		}
-		joinsPartner := p.s.together[d.node] > 0
+		joinsPartner := p.scratch.together[d.node] > 0
 		if !p.isOnline(g.node) && !joinsPartner && p.Unready != nil && p.Unready(g.sid, p.nodes[d.node].Name) {
 			d = p.preferReady(&q)
 		}
@@ -69,7 +69,7 @@ func (p *Planner) moveReason(q *query, d decision) string {
 	if d.node == q.home {
 		return fmt.Sprintf("%s is available again, and %s left it for maintenance", to, q.sid)
 	}
-	if p.nodes[q.node].State != Online || p.s.why[q.node].kind != notRefused || !p.s.allowed[q.node] {
+	if p.nodes[q.node].State != Online || p.scratch.why[q.node].kind != notRefused || !p.scratch.allowed[q.node] {
 		return fmt.Sprintf("%s; %s is the best eligible node", p.why(q, q.node, d), to)
 	}
 	return fmt.Sprintf("%s has a higher priority than %s in rule %s", to, from, q.rules.Affinity.Rule)
@@ -86,9 +86,9 @@ func (p *Planner) partnersToMove(q *query, n int) []string {
 	return out
 }
 
-// Check returns why a user may not move a guest to target, or "", and the guests that would move along. A user may move
-// a guest to a node of lower priority, or out of a node affinity that is not strict.
-func (p *Planner) Check(sid, target string) (refusal string, with []string) {
+// Check returns why a user may not move a guest to target, or "", and the guests that a positive affinity rule would
+// move along. A user may move a guest to a node of lower priority, or out of a node affinity that is not strict.
+func (p *Planner) Check(sid, target string) (refusal string, partners []string) {
 	i, ok := p.bySID[sid]
 	if !ok {
 		return sid + " is not a guest in this cluster", nil
@@ -99,10 +99,10 @@ func (p *Planner) Check(sid, target string) (refusal string, with []string) {
 	}
 	q := p.query(p.guests[i].Request(Stay))
 	p.applyRules(&q)
-	if p.isOnline(n) && p.s.allowed[n] && p.s.why[n].kind == notRefused {
-		p.s.why[n] = p.checkCapacity(&q, n)
+	if p.isOnline(n) && p.scratch.allowed[n] && p.scratch.why[n].kind == notRefused {
+		p.scratch.why[n] = p.checkCapacity(&q, n)
 	}
-	if !p.isOnline(n) || !p.s.allowed[n] || p.s.why[n].kind != notRefused {
+	if !p.isOnline(n) || !p.scratch.allowed[n] || p.scratch.why[n].kind != notRefused {
 		return p.why(&q, n, decision{node: -1}), nil
 	}
 	return "", p.partnersToMove(&q, n)

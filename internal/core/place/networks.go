@@ -11,7 +11,8 @@ type NetworkFault struct {
 	Missing bool
 }
 
-// networkRefusal returns the first fault that keeps the guest of q from node n.
+// networkRefusal returns the first fault that keeps the guest of q from node n. q.lastResort marks the second pass,
+// made when no node was eligible in the first.
 func (p *Planner) networkRefusal(q *query, n int) refusal {
 	for _, name := range q.networks {
 		f, faulty := p.nodes[n].NetworkFaults[name]

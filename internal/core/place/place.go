@@ -83,7 +83,7 @@ func (p *Planner) chosenVerdict(q *query, d decision) Verdict {
 // eligibleVerdict returns the verdict of an eligible node.
 func (p *Planner) eligibleVerdict(q *query, n int) Verdict {
 	nd := &p.nodes[n]
-	v := Verdict{Node: nd.Name, OK: true, Guests: nd.guests, Penalty: p.s.penalty[n]}
+	v := Verdict{Node: nd.Name, OK: true, Guests: nd.guests, Penalty: p.scratch.penalty[n]}
 	used := nd.configuredMiB - p.ownMiB(q, n)
 	if q.self >= 0 && !p.guests[q.self].Idle && (p.guests[q.self].node == n || p.guests[q.self].target == n) {
 		v.Guests--
@@ -94,7 +94,7 @@ func (p *Planner) eligibleVerdict(q *query, n int) Verdict {
 	v.Reason = fmt.Sprintf("%s has %s and would have %.0f %% of its memory allocated",
 		nd.Name, otherGuests(v.Guests), v.LoadPercent)
 	if p.mode != Basic {
-		v.Score = p.s.score[n]
+		v.Score = p.scratch.score[n]
 		cpu, mem := p.load(n)
 		v.Reason += fmt.Sprintf(" (%s: currently %.0f %% CPU and %.0f %% memory, score %.2f)",
 			p.mode, 100*cpu, 100*mem, v.Score)
@@ -133,14 +133,14 @@ func (p *Planner) Plan(rs []Request) []Placement {
 	t := p.trial()
 	defer t.end()
 	plan := p.placeAll(byName, false)
-	missed := unplaced(plan)
-	if missed == 0 {
+	unplacedCount := unplaced(plan)
+	if unplacedCount == 0 {
 		return plan
 	}
 	t.undo()
 	bySize := slices.Clone(byName)
 	slices.SortStableFunc(bySize, func(a, b Request) int { return cmp.Compare(b.MemoryMiB, a.MemoryMiB) })
-	better := unplaced(p.placeAll(bySize, false)) < missed
+	better := unplaced(p.placeAll(bySize, false)) < unplacedCount
 	t.undo()
 	if better {
 		return p.placeAll(bySize, true)
@@ -198,11 +198,11 @@ func Explain(verdicts []Verdict) string {
 	} else if v.Chosen {
 		return v.Reason + ", which makes it the best eligible node"
 	}
-	const most = 8
-	reasons := make([]string, 0, most)
+	const maxReasons = 8
+	reasons := make([]string, 0, maxReasons)
 	for i, v := range verdicts {
-		if i == most && len(verdicts) > most+1 {
-			reasons = append(reasons, fmt.Sprintf("and %d more nodes", len(verdicts)-most))
+		if i == maxReasons && len(verdicts) > maxReasons+1 {
+			reasons = append(reasons, fmt.Sprintf("and %d more nodes", len(verdicts)-maxReasons))
 			break
 		}
 		reasons = append(reasons, v.Reason)

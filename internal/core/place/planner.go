@@ -26,11 +26,11 @@ type Planner struct {
 
 	classes  map[*rules.NodeAffinity][]class // the key nil means no affinity
 	partners map[*rules.Resource]partners
-	s        scratch
+	scratch  scratch
 
-	work   int     // see Work
-	trials int     // number of open trials
-	log    []guest // undo log of changed guests, while a trial is open
+	work    int     // see Work
+	trials  int     // number of open trials (checkpoints that the planner can roll back to)
+	undoLog []guest // undo log of changed guests, while a trial is open
 }
 
 // node is a node and its current totals.
@@ -53,7 +53,8 @@ type guest struct {
 	rules        *rules.Resource
 }
 
-// class holds the online nodes of one priority, sorted by name. first marks the highest class.
+// class holds the online nodes that have one priority in a node affinity rule, sorted by name. first marks the highest
+// priority.
 type class struct {
 	nodes []int
 	first bool
@@ -75,7 +76,7 @@ type keepApart struct {
 type scratch struct {
 	why        []refusal
 	allowed    []bool
-	together   []int   // the number of the guest's partners on each node
+	together   []int   // the number of the guest's positive affinity partners on each node
 	alreadyMiB []int64 // their memory
 	penalty    []int
 	score      []float64
@@ -102,7 +103,7 @@ func NewPlanner(c Cluster) *Planner {
 		p.add(g)
 	}
 	n := len(p.nodes)
-	p.s = scratch{
+	p.scratch = scratch{
 		why: make([]refusal, n), allowed: make([]bool, n), together: make([]int, n), alreadyMiB: make([]int64, n),
 		penalty: make([]int, n), score: make([]float64, n), eligible: make([]int, 0, n),
 	}

@@ -18,8 +18,8 @@ func (p *Planner) Imbalance() float64 {
 	return s.imbalance()
 }
 
-// uneven reports whether the imbalance is large enough to act on.
-func (p *Planner) uneven(params BalanceParams) bool {
+// isImbalanced reports whether the imbalance is large enough to act on.
+func (p *Planner) isImbalanced(params BalanceParams) bool {
 	if p.mode == Basic || len(p.online) == 0 {
 		return false
 	}
@@ -59,8 +59,8 @@ func imbalance(squares, mean float64, n int) float64 {
 	return rounded(math.Sqrt(max(squares, 0)/float64(n)) / mean)
 }
 
-// with returns the imbalance if nodes a and b had the given loads.
-func (s *spread) with(a int, loadA float64, b int, loadB float64) float64 {
+// imbalanceWith returns the imbalance if nodes a and b had the given loads.
+func (s *spread) imbalanceWith(a int, loadA float64, b int, loadB float64) float64 {
 	n := float64(len(s.load))
 	shift := (loadA - s.load[a] + loadB - s.load[b]) / n
 	squares := s.squares
@@ -99,19 +99,19 @@ func (p *Planner) rebalance(params BalanceParams, n int, veto func(sid, from, to
 	defer t.undo()
 	var out []Move
 	for range n {
-		if !p.uneven(params) {
+		if !p.isImbalanced(params) {
 			break
 		}
-		now := p.Imbalance()
+		current := p.Imbalance()
 		best, ok := p.best(params.Method, veto)
 		if !ok {
 			break
 		}
 		gib := float64(best.candidate.memMiB) / 1024
-		if gain := now - best.imbalance - params.CostPerGiB*gib; gain <= 0 || gain/now < params.Margin {
+		if gain := current - best.imbalance - params.CostPerGiB*gib; gain <= 0 || gain/current < params.Margin {
 			break
 		}
-		out = append(out, p.apply(best, now)...)
+		out = append(out, p.apply(best, current)...)
 	}
 	return out
 }
@@ -164,7 +164,7 @@ func (p *Planner) best(m Method, veto func(sid, from, to string) bool) (option, 
 	for i := range candidates {
 		c := &candidates[i]
 		for _, to := range c.targets {
-			switch o := (option{c, to, b.after(c, to)}); m {
+			switch o := (option{c, to, b.imbalanceAfter(c, to)}); m {
 			case TOPSIS:
 				if s := t.score(b.alternative(c, to)); best.candidate == nil || s > score {
 					best, score = o, s
@@ -206,9 +206,9 @@ func (b *evaluator) changes(c *candidate, to int) (from, target change) {
 	return from, target
 }
 
-func (b *evaluator) after(c *candidate, to int) float64 {
+func (b *evaluator) imbalanceAfter(c *candidate, to int) float64 {
 	f, t := b.changes(c, to)
-	return b.spread.with(f.at, (f.cpu+f.mem)/2, t.at, (t.cpu+t.mem)/2)
+	return b.spread.imbalanceWith(f.at, (f.cpu+f.mem)/2, t.at, (t.cpu+t.mem)/2)
 }
 
 func (b *evaluator) alternative(c *candidate, to int) [criteria]float64 {
@@ -281,7 +281,8 @@ func (p *Planner) candidate(i int) (c candidate, ok bool) {
 	return c, true
 }
 
-// targets returns the eligible nodes of the highest class on which a bundle has no higher soft rule penalty than now.
+// targets returns the eligible nodes of the highest node affinity priority on which a bundle has no higher soft rule
+// penalty than now.
 func (p *Planner) targets(c *candidate) []int {
 	g := &p.guests[c.members[0]]
 	classes := p.classesOf(g.rules)
@@ -297,12 +298,12 @@ func (p *Planner) targets(c *candidate) []int {
 	if g.rules != nil {
 		p.applyRules(&q)
 	} else {
-		clear(p.s.why)
-		clear(p.s.penalty)
+		clear(p.scratch.why)
+		clear(p.scratch.penalty)
 	}
 	var out []int
 	for _, n := range classes[0].nodes {
-		if n != g.node && p.s.why[n].kind == notRefused && p.s.penalty[n] <= p.s.penalty[g.node] &&
+		if n != g.node && p.scratch.why[n].kind == notRefused && p.scratch.penalty[n] <= p.scratch.penalty[g.node] &&
 			p.checkCapacity(&q, n).kind == notRefused {
 			out = append(out, n)
 		}

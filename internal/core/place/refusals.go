@@ -9,8 +9,8 @@ type Refusal struct {
 	Uncertain bool
 }
 
-// startRefusal returns node n's refusal of the guest of q. As a last resort, uncertain refusals are ignored, and so are
-// all refusals after a failed start.
+// startRefusal returns node n's refusal of the guest of q. As a last resort, when no node was eligible otherwise,
+// uncertain refusals are ignored, and so are all refusals after a failed start.
 func (p *Planner) startRefusal(q *query, n int) refusal {
 	r, refused := q.refusals[p.nodes[n].Name]
 	if !refused || q.lastResort && (r.Uncertain || q.prefer == Next) {

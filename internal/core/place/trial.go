@@ -7,30 +7,30 @@ type trial struct {
 	p      *Planner
 	nodes  []node
 	guests int // the number of guests at the start
-	mark   int // in p.log
+	mark   int // length of p.undoLog at the start
 }
 
 // trial begins a trial. The caller must call end.
 func (p *Planner) trial() trial {
 	p.trials++
-	return trial{p, slices.Clone(p.nodes), len(p.guests), len(p.log)}
+	return trial{p, slices.Clone(p.nodes), len(p.guests), len(p.undoLog)}
 }
 
 // remember logs a guest before it is changed.
 func (p *Planner) remember(i int) {
 	if p.trials > 0 {
-		p.log = append(p.log, p.guests[i])
+		p.undoLog = append(p.undoLog, p.guests[i])
 	}
 }
 
 // undo rolls the planner back, and removes guests that were added since.
 func (t trial) undo() {
 	p := t.p
-	for i := len(p.log) - 1; i >= t.mark; i-- {
-		g := p.log[i]
+	for i := len(p.undoLog) - 1; i >= t.mark; i-- {
+		g := p.undoLog[i]
 		p.guests[p.bySID[g.sid]] = g
 	}
-	p.log = p.log[:t.mark]
+	p.undoLog = p.undoLog[:t.mark]
 	for _, g := range p.guests[t.guests:] {
 		delete(p.bySID, g.sid)
 		clear(p.partners)
@@ -42,6 +42,6 @@ func (t trial) undo() {
 // end closes the trial, and keeps whatever was not undone.
 func (t trial) end() {
 	if t.p.trials--; t.p.trials == 0 {
-		t.p.log = t.p.log[:0]
+		t.p.undoLog = t.p.undoLog[:0]
 	}
 }

@@ -38,9 +38,9 @@ func failures(n int) string {
 // DefaultBudget is about a second of work at 256 nodes.
 const DefaultBudget = 100_000
 
-// tolerance plans the failure of up to most online nodes with [Planner.Plan]. budget limits the work, in placements of
-// one guest; 0 means [DefaultBudget].
-func (p *Planner) tolerance(most, budget int) Tolerance {
+// tolerance simulates the failure of up to maxFailures online nodes with [Planner.Plan]. budget limits the work, in
+// placements of one guest; 0 means [DefaultBudget].
+func (p *Planner) tolerance(maxFailures, budget int) Tolerance {
 	if budget <= 0 {
 		budget = DefaultBudget
 	}
@@ -51,9 +51,9 @@ func (p *Planner) tolerance(most, budget int) Tolerance {
 		haGuests += len(guests[n])
 	}
 	if haGuests == 0 {
-		return Tolerance{Nodes: max(min(most, len(online)-1), 0), Exact: true}
+		return Tolerance{Nodes: max(min(maxFailures, len(online)-1), 0), Exact: true}
 	}
-	for k := 1; k <= min(most, len(online)-1); k++ {
+	for k := 1; k <= min(maxFailures, len(online)-1); k++ {
 		sets := combinations(len(online), k, budget)
 		if sets < 0 || sets*(1+k*haGuests/len(online)) > budget {
 			return Tolerance{Nodes: k - 1}
@@ -63,8 +63,8 @@ func (p *Planner) tolerance(most, budget int) Tolerance {
 			return Tolerance{Nodes: k - 1, Exact: true, Failed: failed, Unplaced: missed}
 		}
 	}
-	if most <= len(online)-1 {
-		return Tolerance{Nodes: most}
+	if maxFailures <= len(online)-1 {
+		return Tolerance{Nodes: maxFailures}
 	}
 	t := Tolerance{Nodes: max(len(online)-1, 0), Exact: true}
 	for _, n := range online {

@@ -46,10 +46,10 @@ func (p *Planner) why(q *query, n int, d decision) string {
 	default:
 		return nd.Name + " is offline"
 	}
-	if !d.stay && p.s.why[n].kind == notRefused && !p.s.allowed[n] {
+	if !d.stay && p.scratch.why[n].kind == notRefused && !p.scratch.allowed[n] {
 		return fmt.Sprintf("%s is not listed in rule %s", nd.Name, q.rules.Affinity.Rule)
 	}
-	if r := p.s.why[n]; !d.stay && r.kind != notRefused {
+	if r := p.scratch.why[n]; !d.stay && r.kind != notRefused {
 		return p.refusal(nd.Name, r)
 	}
 	if r := p.checkCapacity(q, n); r.kind != notRefused {

@@ -11,8 +11,8 @@ import (
 // seconds.
 type Record = model.ReplicationState
 
-// Stale is the record that allows the node source to write without the replica on target. Its commit also cancels a
-// migration to target.
+// Stale is the record that allows the node source to write without the replica on target, which may then lack
+// acknowledged writes. Its commit also cancels a migration to target. Record.Try is the time of the latest attempt.
 func Stale(r Record, source, target string, now int64) Record {
 	if r.Synchronous.Status == "" || r.Target != target {
 		r = Record{Synchronous: model.SyncState{Paused: r.Synchronous.Paused}}
@@ -31,8 +31,9 @@ func Started(r Record) Record {
 	return r
 }
 
-// Syncing returns the record for a replica that is about to be resynced. replicas has the ID of each volume's replica.
-// The last error is cleared, but the failure count stays until the replica is in sync.
+// Syncing returns the record for a replica that is about to be resynced, and so is inconsistent (Partial) until that
+// ends. replicas has the ID of each volume's replica. The last error is cleared, but the failure count stays until the
+// replica is in sync.
 func Syncing(r Record, replicas map[string]string) Record {
 	r.Error = ""
 	s := &r.Synchronous
@@ -88,7 +89,8 @@ func Migrated(r Record, now int64) Record {
 // node closes the old primary's connection, and commits the record before it starts the guest. After a live migration
 // it may commit later, because the record is not [Current] for the new owner.
 //
-// The old primary's disks become the replica only if they have no acknowledged write that the guest now lacks.
+// The old primary's disks become the replica (marked as Former) only if they have no acknowledged write that the guest
+// now lacks.
 func Swap(r Record, now int64) Record {
 	next := Record{Source: r.Target, Target: r.Source, Try: now, Synchronous: model.SyncState{Status: model.SyncStale}}
 	if old := r.Synchronous; old.Status == model.SyncInSync {

@@ -58,7 +58,7 @@ func (p NodePlan) Needed(o UpdateOptions) bool {
 	return o.RebootOnly || len(p.Packages) > 0 || p.Reboot != "" || p.StaleGuests
 }
 
-// Staying lists the guests that cannot migrate.
+// Staying lists the guests that cannot migrate, and so stay on the node.
 func (p NodePlan) Staying() (ids []model.VMID) {
 	for _, g := range p.Guests {
 		if g.Action == Stays {

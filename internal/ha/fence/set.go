@@ -48,7 +48,8 @@ type entry struct {
 type Result struct {
 	Method string `json:"method"`
 	Grade  Grade  `json:"grade"`
-	// Proof is set if the method succeeded. Otherwise Reason says why it did not.
+	// Proof, the verified evidence that the node can no longer write, is set if the method succeeded. Otherwise Reason
+	// says why it did not.
 	Proof    *fence.Proof   `json:"proof,omitempty"`
 	Reason   string         `json:"reason,omitempty"`
 	Err      error          `json:"-"` // Reason as an error; wraps the sentinels of core/fence
@@ -56,7 +57,7 @@ type Result struct {
 	Took     time.Duration  `json:"took_ns"`
 }
 
-// Grade is an alias of core/fence.Grade.
+// Grade is an alias of core/fence.Grade: whether a method has passed a fence test, is untested, or is unusable.
 type Grade = fence.Grade
 
 // Outcome is the result of running a node's methods concurrently.

@@ -69,7 +69,7 @@ type Node struct {
 // storage is a target with its probe state.
 type storage struct {
 	target  Target
-	machine *core.Storage // guarded by Node.mu
+	tracker *core.Storage // guarded by Node.mu
 	trigger chan struct{} // requests an early probe
 	// ring buffer of the durations of successful probes; guarded by Node.mu
 	latencies          [latencySamples]time.Duration
@@ -103,11 +103,11 @@ func (n *Node) Set(targets []Target, bridges []string) {
 		if old != nil && slices.Equal(old.target.Command, t.Command) {
 			continue
 		}
-		machine := core.NewStorage(n.c.Params)
+		tracker := core.NewStorage(n.c.Params)
 		if t.Lost {
-			machine = core.LostStorage(n.c.Params)
+			tracker = core.LostStorage(n.c.Params)
 		}
-		next := &storage{target: t, machine: machine, trigger: make(chan struct{}, 1), done: make(chan struct{})}
+		next := &storage{target: t, tracker: tracker, trigger: make(chan struct{}, 1), done: make(chan struct{})}
 		if old != nil && old.started {
 			next.previousDone = old.done
 			old.stop()
@@ -157,7 +157,7 @@ func (n *Node) GuestError(name, guest, reason string) {
 	if s == nil {
 		return
 	}
-	s.machine.GuestError(guest, reason)
+	s.tracker.GuestError(guest, reason)
 	s.probeSoon()
 	n.wakeUp()
 }
@@ -174,6 +174,7 @@ func (n *Node) State() State {
 func (n *Node) Unconfirmed() []string { return n.filter((*core.Storage).Unconfirmed) }
 
 // Recovering returns the sorted names of the storages that still count as lost although they show no more failures.
+// Package core/health calls them returning.
 func (n *Node) Recovering() []string { return n.filter((*core.Storage).Returning) }
 
 // filter returns the sorted names of the storages that satisfy match.
@@ -182,7 +183,7 @@ func (n *Node) filter(match func(*core.Storage) bool) []string {
 	defer n.mu.Unlock()
 	var out []string
 	for name, s := range n.storages {
-		if match(s.machine) {
+		if match(s.tracker) {
 			out = append(out, name)
 		}
 	}
@@ -294,7 +295,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 	prober := n.c.Open(s.target)
 	defer n.closeProber(s.target, prober)
 	for ctx.Err() == nil {
-		n.update(s.machine.BeginProbe)
+		n.update(s.tracker.BeginProbe)
 		began := time.Now()
 		err := prober.Probe(ctx)
 		if ctx.Err() != nil {
@@ -302,7 +303,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 		}
 		if errors.Is(err, core.ErrNotProbed) {
 			n.c.Log.Warn("cannot probe storage", "storage", s.target.Name, "err", err)
-			n.update(func() { s.machine.NotProbed(); s.lastCompletedStart, s.lastFailed = began, false })
+			n.update(func() { s.tracker.NotProbed(); s.lastCompletedStart, s.lastFailed = began, false })
 			wait.Sleep(ctx, n.c.Params.ProbeEvery)
 			continue
 		}
@@ -313,7 +314,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 			n.c.Log.Warn("storage probe failed", "storage", s.target.Name, "err", err)
 		}
 		n.update(func() {
-			s.machine.EndProbe(failure)
+			s.tracker.EndProbe(failure)
 			s.lastCompletedStart, s.lastFailed = began, err != nil
 			if err == nil {
 				s.latencies[s.probes%latencySamples] = took
@@ -360,7 +361,7 @@ func (n *Node) evaluate() {
 	n.mu.Lock()
 	next := State{}
 	for name, s := range n.storages {
-		if v := s.machine.Evaluate(now); v.Lost {
+		if v := s.tracker.Evaluate(now); v.Lost {
 			next.Storages = append(next.Storages, Finding{name, v.Reason})
 		}
 	}
