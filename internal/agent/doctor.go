@@ -93,8 +93,8 @@ func (a *Agent) examine(ctx context.Context) core.Node {
 	checks := append(a.Opts.machineChecks(a.Host.AwaitQEMU), doctor.Containers(0, 0))
 	n := doctor.Examine(ctx, doctor.Timeout, append(checks, a.Opts.machine(self, false).Checks()...))
 	n.Name, n.Agent, n.Settings = self.Name, true, unknownKeys(a.Opts.Paths, self.Name)
-	if end := a.formerOutcome(); end.Involuntary() {
-		n.Former = string(end)
+	if outcome := a.formerOutcome(); outcome.Involuntary() {
+		n.Former = string(outcome)
 	}
 	if errors.Is(a.refuseWhileStarting(), model.ErrUnavailable) {
 		n.Member, n.Starting = true, true
@@ -151,7 +151,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	if err := m.Membership.AwaitsUpgrade(); err != nil {
 		n.Issues = append(n.Issues, core.Issue{Code: core.VersionsDiffer, Text: err.Error()})
 	}
-	n.Issues = append(n.Issues, m.leftVolumeIssues()...)
+	n.Issues = append(n.Issues, m.leftBehindVolumeIssues()...)
 	n.OtherGenerationNodes, n.DiskFaults = m.Generation.NodesInOtherGenerations(), m.DiskFaults.Findings()
 	if failed := m.Health.Current().Networks; len(failed) > 0 {
 		n.NoUplink = failed[0].Name + ": " + failed[0].Reason
@@ -186,9 +186,9 @@ func (m *Member) checkSetAside(ctx context.Context) (func(*core.Node), error) {
 	return func(n *core.Node) { n.SetAside = found }, nil
 }
 
-// leftVolumeIssues reports the node-local volumes that this node's guests left behind on failed nodes when HA recovered
-// them.
-func (m *Member) leftVolumeIssues() (out []core.Issue) {
+// leftBehindVolumeIssues reports the node-local volumes that this node's guests left behind on failed nodes when HA
+// recovered them.
+func (m *Member) leftBehindVolumeIssues() (out []core.Issue) {
 	snap := m.Cache.Snapshot()
 	for _, g := range m.Guests.Local() {
 		var volumes []string
@@ -230,7 +230,8 @@ func peerOf(n model.Node) doctor.Peer {
 	return doctor.Peer{Name: n.Name, Mgmt: n.Mgmt, Cluster: n.Cluster}
 }
 
-// machine describes this machine for the doctor. Only a member has certificates.
+// machine describes this machine for the doctor. Only a member has certificates. OwnCert is the custom certificate that
+// an administrator may have installed.
 func (o Options) machine(self doctor.Peer, member bool) doctor.Machine {
 	p := o.Paths
 	m := doctor.Machine{Peer: self, State: p.State, Probe: o.Probe, Lock: filepath.Join(p.Run, "probe", "doctor.lock")}
@@ -240,8 +241,8 @@ func (o Options) machine(self doctor.Peer, member bool) doctor.Machine {
 	return m
 }
 
-// machineChecks returns the checks of what guests need from the machine. detectQEMU returns the QEMU version and the
-// accelerator.
+// machineChecks returns the checks of what guests need from the machine, which includes the guard (the node's
+// self-fencing daemon). detectQEMU returns the QEMU version and the accelerator.
 func (o Options) machineChecks(
 	detectQEMU func(context.Context) (version string, accel qemu.Accel, err error),
 ) []doctor.Check {
@@ -290,7 +291,8 @@ func (o Options) machineChecks(
 	}
 }
 
-// checkStorages lists the storages that this node uses, with the results of their probes.
+// checkStorages lists the storages that this node uses, with the results of their probes. NeedsBlock is set if a frozen
+// guest's queued writes could still reach the storage, unless the guard blocks the guest's sockets.
 func (m *Member) checkStorages(ctx context.Context, stores *storages.Service) (func(*core.Node), error) {
 	set, err := stores.Cached()
 	if err != nil {

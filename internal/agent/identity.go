@@ -70,12 +70,12 @@ func (m *Member) verifier() trust.Verifier {
 // secureConnections makes the API server check that client certificates belong to members, and present a custom
 // certificate if one matches. Call it after Wire.
 func (m *Member) secureConnections() {
-	node := m.Server.GetCertificate
+	getNodeCert := m.Server.GetCertificate
 	m.Server.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 		if named, err := m.namedCertificate(hello); named != nil || err != nil {
 			return named, err
 		}
-		return node(hello)
+		return getNodeCert(hello)
 	}
 	m.Server.VerifyConnection = m.verifyMember
 }
@@ -135,8 +135,8 @@ func (m *Member) browserCertificate() tls.Certificate {
 	return cert
 }
 
-// loadCustomCertificate loads the certificate for clients that connect by a domain name. If loading fails, those
-// clients get the certificate from the cluster CA.
+// loadCustomCertificate loads the administrator's certificate (OwnCert) for clients that connect by a domain name. If
+// loading fails, those clients get the certificate from the cluster CA.
 func (m *Member) loadCustomCertificate(p nodeconfig.Paths) *certs.Custom {
 	cluster, err := certs.LoadCert(p.NodeCert())
 	if err != nil {

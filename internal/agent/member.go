@@ -367,7 +367,7 @@ func (m *Member) WatchQuorum(ctx context.Context) {
 // startMember starts a Member from the membership on disk. It wipes the membership of a node that was removed while it
 // was off.
 func (a *Agent) startMember(ctx context.Context, ms *nodeconfig.Membership) error {
-	m, err := a.openRecorded(ctx, ms)
+	m, err := a.openStoredMembership(ctx, ms)
 	if errors.Is(err, recovery.ErrInterrupted) {
 		return nil
 	}

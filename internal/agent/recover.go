@@ -81,9 +81,9 @@ func (a *Agent) switchTo(ctx context.Context, p *recovery.Pending, logf guest.Lo
 	return m, a.activate(m)
 }
 
-// openRecorded calls openMember for the membership that is on disk when the agent starts, and completes an interrupted
-// cluster recovery. `sauh cluster restore` can interrupt the call.
-func (a *Agent) openRecorded(ctx context.Context, ms *nodeconfig.Membership) (m *Member, err error) {
+// openStoredMembership calls openMember for the membership that is on disk when the agent starts, and completes an
+// interrupted cluster recovery. `sauh cluster restore` can interrupt the call.
+func (a *Agent) openStoredMembership(ctx context.Context, ms *nodeconfig.Membership) (m *Member, err error) {
 	err = a.Recovery.Startup.Run(ctx, func(ctx context.Context) (err error) {
 		m, err = a.openMember(ctx, ms)
 		return err

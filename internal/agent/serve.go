@@ -186,12 +186,14 @@ func (a *Agent) banner() (banner.Banner, error) {
 		return banner.Banner{}, err
 	}
 	if ms == nil {
-		own, err := a.standalone.Certificate(time.Now())
+		standaloneCert, err := a.standalone.Certificate(time.Now())
 		// The address is checked separately, because the standalone server can listen on an address that the node does
 		// not have.
 		unavailable := a.standalone.Unavailable() || hasProxmoxVE() ||
 			checkLocalAddress(context.Background(), a.Cfg.Mgmt) != nil
-		return banner.Banner{Node: a.Cfg.Node, URL: url(a.Cfg.Mgmt), Unavailable: unavailable, Cert: own.Cert}, err
+		return banner.Banner{
+			Node: a.Cfg.Node, URL: url(a.Cfg.Mgmt), Unavailable: unavailable, Cert: standaloneCert.Cert,
+		}, err
 	}
 	b := banner.Banner{Node: ms.Node.Name, Cluster: ms.Cluster.Name, URL: url(ms.Node.Mgmt)}
 	if m := a.Current.Load(); m != nil {

@@ -18,6 +18,8 @@ import (
 
 func TestLeaderDeletesStoreKeysOfFormerNodes(t *testing.T) {
 	n := agenttest.NewNode(t)
+	// putState writes every kind of key that the store (the cluster's etcd) has for a node. LeftBehindKey lists the
+	// volumes that stayed on the node when HA recovered guest 100 elsewhere.
 	putState := func(node string) {
 		for _, key := range append(model.NodeStateKeys(node), model.LeftBehindKey(100, node)) {
 			n.Put(key, "null")
@@ -40,7 +42,7 @@ func TestLeaderDeletesStoreKeysOfFormerNodes(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { n.Member.Membership.Sweep(ctx, time.Millisecond) })
-	testutil.Eventually(t, "the leftovers are gone", func() bool {
+	testutil.Eventually(t, "the stale etcd members and keys are gone", func() bool {
 		got := n.Dump()
 		return len(got.Members) <= len(want.Members) && len(got.Keys) <= len(want.Keys)
 	})
@@ -54,8 +56,10 @@ func TestLeaderDeletesStoreKeysOfFormerNodes(t *testing.T) {
 func TestTheStatusDoesNotCountTheVoteOfANodeWithAFullDisk(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1})))
+	// The liveness record, with which n2 renews its lease, makes it count as online.
 	n.Put(model.LivePrefix+"n2", string(state.MustJSON(model.Live{BootID: "b", Epoch: 1})))
 	before := testutil.Value(n.Agent.Status(t.Context()))(t)
+	// Suspended means that the node has stopped its etcd member until its disk has free space again.
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1, Suspended: true})))
 	after := testutil.Value(n.Agent.Status(t.Context()))(t)
 	if after.ExpectedVotes != 2 || after.TotalVotes != before.TotalVotes-1 {

@@ -156,12 +156,12 @@ func (h *Hooks) script(ctx context.Context, id model.VMID, volume, phase string)
 	if err != nil || copied != nil {
 		return "", copied, err
 	}
-	path, err := h.ownScript(ctx, volume, set)
+	path, err := h.localScript(ctx, volume, set)
 	return path, nil, err
 }
 
-// ownScript returns the path of a script on this node's storage.
-func (h *Hooks) ownScript(ctx context.Context, volume string, set storages.Set) (string, error) {
+// localScript returns the path of a script on this node's storage.
+func (h *Hooks) localScript(ctx context.Context, volume string, set storages.Set) (string, error) {
 	from, name, _ := strings.Cut(volume, ":")
 	name, ok := strings.CutPrefix(name, "snippets/")
 	if !ok || !filepath.IsLocal(name) {

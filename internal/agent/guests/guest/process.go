@@ -130,8 +130,8 @@ func CheckNotMigrating(files state.Guests, id model.VMID, p *Process) error {
 	if _, err := files.Own(id); err != nil {
 		return err
 	}
-	intent, err := storecache.Get[model.Intent](files.Cache.Snapshot(), model.IntentPrefix+id.String())
-	if err != nil || intent.Revision != 0 || p.Incoming.Load() {
+	migration, err := storecache.Get[model.Intent](files.Cache.Snapshot(), model.IntentPrefix+id.String())
+	if err != nil || migration.Revision != 0 || p.Incoming.Load() {
 		return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish", id)
 	}
 	return nil

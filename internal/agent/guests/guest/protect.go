@@ -128,15 +128,16 @@ func (s *Protector) protectDisks(
 	written := set.NamesOf(slices.DeleteFunc(slices.Clone(disks), func(d pveconf.Disk) bool {
 		return (d.ReadOnly || d.CDROM) && !d.CloudInit() // the agent writes a cloud-init drive
 	}))
-	inKernel := false // some late writes come from a kernel client, so blocking the guest's sockets is not enough
+	// some late writes come from a kernel client, so blocking the guest's sockets is not enough
+	kernelLateWrites := false
 	for _, name := range set.NamesOf(disks) {
 		d, err := set.Driver(name)
 		if err != nil {
 			return err
 		}
 		if f := d.Features(); f.LateWrites {
-			inKernel = inKernel || !f.UserSpace && slices.Contains(written, name)
-			g.OnDeadline, g.BlockNetwork = lease.ResetMachine, !inKernel
+			kernelLateWrites = kernelLateWrites || !f.UserSpace && slices.Contains(written, name)
+			g.OnDeadline, g.BlockNetwork = lease.ResetMachine, !kernelLateWrites
 		}
 		if marker := d.FenceMarkerPath(s.MarkerName(s.Node)); marker != "" {
 			g.FenceMarkers = append(g.FenceMarkers, marker)

@@ -108,9 +108,9 @@ func (ps *Table) Adopt(ctx context.Context, id model.VMID) bool {
 			break
 		}
 	}
-	gone := errors.Is(err, model.ErrNotFound)
+	notRunning := errors.Is(err, model.ErrNotFound)
 	why := err
-	if gone {
+	if notRunning {
 		why = nil
 	}
 	alreadyLogged := ps.SetUnknown(id, why)
@@ -121,7 +121,7 @@ func (ps *Table) Adopt(ctx context.Context, id model.VMID) bool {
 	case !alreadyLogged:
 		ps.Log.Warn("cannot reattach to guest", "vmid", id, "err", err)
 	}
-	return err == nil || gone
+	return err == nil || notRunning
 }
 
 // SetUnknown records why it is unknown whether the guest runs here, or with nil that it is known. It reports whether

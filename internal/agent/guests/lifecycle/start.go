@@ -61,7 +61,7 @@ type synchronous interface {
 type Starter struct {
 	StarterDeps
 
-	closed atomic.Bool // set once the node is shutting down and has stopped its guests
+	shuttingDown atomic.Bool // set once the node is shutting down and has stopped its guests
 	// launched has the IDs of the guests that this run of the agent (the per-node daemon) has started.
 	launched sync.Map
 }
@@ -84,7 +84,7 @@ type diskRecovery interface {
 }
 
 // RefuseStarts makes all starts fail, or allows them again. A node refuses them while it shuts down.
-func (s *Starter) RefuseStarts(refuse bool) { s.closed.Store(refuse) }
+func (s *Starter) RefuseStarts(refuse bool) { s.shuttingDown.Store(refuse) }
 
 // lookUp finds the guest's configuration under this node's path, and with it the runtime of its kind.
 func (s *Starter) lookUp(ctx context.Context, id model.VMID) (guest.Runtime, guest.Ownership, error) {
@@ -107,7 +107,7 @@ func (s *Starter) runtime(kind model.GuestKind) (guest.Runtime, error) {
 
 // CheckOpen returns an error if the node is shutting down and refuses starts.
 func (s *Starter) CheckOpen() error {
-	if s.closed.Load() {
+	if s.shuttingDown.Load() {
 		return &guest.NotReadyError{
 			Err: model.Errorf(model.ErrUnavailable, "node %s is shutting down and cannot start guests", s.Node),
 		}
@@ -217,6 +217,7 @@ func (s *Starter) startOnce(parent context.Context, r Request) error {
 	for _, key := range pveconf.Unsupported(p.Config) {
 		r.Log("NOTE: %s is stored but has no effect in this version", key)
 	}
+	// Unmet lists the settings that have no effect because one that they depend on is missing or conflicts.
 	for _, unmet := range pveconf.Unmet(p.Config) {
 		r.Log("NOTE: %s", unmet.Warning())
 	}
@@ -232,12 +233,12 @@ func (s *Starter) startOnce(parent context.Context, r Request) error {
 		defer cancel()
 	}
 	resume := r.Paused && !wantPaused && p.from == nil && !p.Config.Freeze()
-	after, err := s.Synchronous.BeforeStart(ctx, r.ID, p.Config, r.Paused, resume)
+	afterStart, err := s.Synchronous.BeforeStart(ctx, r.ID, p.Config, r.Paused, resume)
 	if err != nil {
 		return err
 	}
 	err = s.launch(ctx, r, p, o, term)
-	if afterErr := after(err == nil, r.Log); errors.Is(afterErr, guest.ErrStoppedAtStart) {
+	if afterErr := afterStart(err == nil, r.Log); errors.Is(afterErr, guest.ErrStoppedAtStart) {
 		return afterErr
 	} else if afterErr != nil {
 		r.Log("WARN: %v", afterErr)
@@ -264,8 +265,8 @@ func (s *Starter) prepare(ctx context.Context, r Request) (guest.Runtime, guest.
 	return rt, o, term, err
 }
 
-// mayStart reads the guest's records, and refuses a start that they or the state of the node rule out. It also returns
-// the lease's state from before those reads.
+// mayStart reads the guest's records, and refuses a start that they or the state of the node rule out, such as a
+// migration record (Intent). It also returns the lease's state (the term) from before those reads.
 func (s *Starter) mayStart(
 	ctx context.Context, r Request,
 ) (rt guest.Runtime, o guest.Ownership, term guest.Term, err error) {
@@ -410,7 +411,8 @@ func (s *Starter) check(ctx context.Context, rt guest.Runtime, id model.VMID, o 
 }
 
 // commit stores the configuration with its pending changes applied, if it differs, so that it describes the machine
-// that is about to run. A configuration that fails planning never gets here, so its changes can still be reverted.
+// that is about to run. It also records the ejected CDs, so that the user can find them again. A configuration that
+// fails planning never gets here, so its changes can still be reverted.
 func (s *Starter) commit(ctx context.Context, id model.VMID, p startPlan, file *store.KV) error {
 	next := p.Config.Bytes()
 	if bytes.Equal(next, file.Value) {
@@ -436,14 +438,14 @@ func (s *Starter) commit(ctx context.Context, id model.VMID, p startPlan, file *
 func (s *Starter) createCgroup(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, o guest.Ownership, term guest.Term,
 ) (protect bool, err error) {
-	protectedHere := o.Protected.Revision != 0 && o.Protected.Value.Node == s.Node
+	registeredHere := o.Protected.Revision != 0 && o.Protected.Value.Node == s.Node
 	tiedToNode := conf.HostAccess() != "" ||
 		o.Storages.LocalReason(state.EssentialDisks(conf.Disks(), o.Storages.All)) != ""
-	protect = protectedHere || o.State != "" && !tiedToNode
+	protect = registeredHere || o.State != "" && !tiedToNode
 	if err := s.Protector.CreateCgroup(ctx, id, conf.Disks(), o.Storages, protect, term); err != nil {
 		return false, err
 	}
-	if protect && !protectedHere {
+	if protect && !registeredHere {
 		if _, err := s.Protector.Acknowledge(ctx, id, o.Protected.Revision, o.Config); err != nil {
 			s.Protector.RemoveCgroup(ctx, id, protect)
 			return false, err
@@ -459,9 +461,9 @@ func (s *Starter) launch(ctx context.Context, r Request, p startPlan, o guest.Ow
 	if err != nil {
 		return err
 	}
-	locksBroken := s.breakStaleLocks(ctx, r.Markers, p.Config, o.Storages)
+	awaitLockBreaking := s.breakStaleLocks(ctx, r.Markers, p.Config, o.Storages)
 	defer func() {
-		if err := locksBroken(); err != nil {
+		if err := awaitLockBreaking(); err != nil {
 			r.Log("NOTE: the guest's first write may be delayed: cannot break the lock of a fenced node: %v", err)
 		}
 	}()

@@ -28,19 +28,19 @@ func (s *Starter) WithDisks(
 	if err := checkNotLocked(conf, api.PowerRequest{}); err != nil {
 		return err
 	}
-	begin, cancel := context.WithTimeout(ctx, s.Profile.Stretch(startTimeout))
+	setupCtx, cancel := context.WithTimeout(ctx, s.Profile.Stretch(startTimeout))
 	defer cancel()
-	if err := s.claimStorages(begin, r, conf, o.Storages); err != nil {
+	if err := s.claimStorages(setupCtx, r, conf, o.Storages); err != nil {
 		return err
 	}
-	after, err := s.Synchronous.BeforeStart(begin, id, conf, false, false)
+	after, err := s.Synchronous.BeforeStart(setupCtx, id, conf, false, false)
 	if err == nil {
 		err = after(false, logf)
 	}
 	if err != nil {
 		return err
 	}
-	protect, err := s.createCgroup(begin, id, conf, o, term)
+	protect, err := s.createCgroup(setupCtx, id, conf, o, term)
 	if err != nil {
 		return err
 	}

@@ -156,7 +156,8 @@ func (m *Service) checkSecret(
 	return s, nil
 }
 
-// newNode assigns the joining node its ID, and refuses a name or address that is in use.
+// newNode assigns the joining node its ID, and refuses a name or address that is in use. It may take over the name of a
+// lost node: one without which the cluster was recovered or restored.
 func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (model.Node, error) {
 	kvs, _, err := m.Store.List(ctx, model.NodePrefix, store.Linearizable)
 	if err != nil {

@@ -80,7 +80,7 @@ func (m *Service) MarkLeaving(ctx context.Context, destroy string) (err error) {
 		return m.ownsGuestsError(m.Node, ids)
 	}
 	for range 5 {
-		err = m.markOnce(ctx, destroy != "")
+		err = m.markLeavingOnce(ctx, destroy != "")
 		if !errors.Is(err, store.ErrConflict) {
 			break
 		}
@@ -101,7 +101,7 @@ func (m *Service) ownsGuestsError(node string, ids []model.VMID) error {
 		node, state.JoinIDs(ids))
 }
 
-func (m *Service) markOnce(ctx context.Context, last bool) error {
+func (m *Service) markLeavingOnce(ctx context.Context, destroyCluster bool) error {
 	cluster, err := m.Store.Get(ctx, model.ClusterKey, store.Linearizable)
 	if err != nil {
 		return err
@@ -115,11 +115,11 @@ func (m *Service) markOnce(ctx context.Context, last bool) error {
 	case len(staying) == 0 && slices.ContainsFunc(others, func(n model.Node) bool { return n.Lost }):
 		return model.Errorf(model.ErrBusy, "cluster %s still lists other nodes (%s); remove the lost ones with "+
 			"`sauh cluster remove NODE --force` first", m.Cluster.Name, nodeNames(others))
-	case last && len(others) > 0:
+	case destroyCluster && len(others) > 0:
 		return model.Errorf(model.ErrBusy,
 			"cluster %s has other nodes (%s); run `sauh cluster leave` on each of them first",
 			m.Cluster.Name, nodeNames(others))
-	case !last && len(staying) == 0:
+	case !destroyCluster && len(staying) == 0:
 		return model.Errorf(model.ErrBusy, "%s is the last node of cluster %s and cannot leave; "+
 			"run `sauh cluster destroy %s` to delete the cluster permanently", m.Node, m.Cluster.Name, m.Cluster.Name)
 	}
@@ -171,8 +171,8 @@ func (m *Service) CompleteLeave(ctx context.Context) (Outcome, error) {
 	defer m.stall.Store(nil)
 	outcome, logged, began := Removed, false, time.Now()
 	for {
-		dropped, err := m.leaveOnce(ctx)
-		if dropped {
+		committed, err := m.leaveOnce(ctx)
+		if committed {
 			outcome = hasLeft
 		}
 		switch {
@@ -213,8 +213,9 @@ type quorumNeededError struct{ error }
 
 func (e quorumNeededError) Unwrap() error { return e.error }
 
-// leaveOnce makes one attempt at steps 3 to 5. dropped reports whether it got past step 3.
-func (m *Service) leaveOnce(ctx context.Context) (dropped bool, err error) {
+// leaveOnce makes one attempt at steps 3 to 5. committed reports whether it got past step 3, after which the node no
+// longer decides to stay.
+func (m *Service) leaveOnce(ctx context.Context) (committed bool, err error) {
 	self, others, err := m.readNodes(ctx)
 	if err != nil {
 		return false, err
@@ -238,16 +239,17 @@ func (m *Service) leaveOnce(ctx context.Context) (dropped bool, err error) {
 	if len(others) == 0 {
 		return true, nil
 	}
-	if needed := m.checkQuorumWithout(ctx, self.Value, others); needed != nil {
+	if quorumErr := m.checkQuorumWithout(ctx, self.Value, others); quorumErr != nil {
 		if err := m.clearLeaving(ctx, self); err != nil {
 			return false, err
 		}
-		return false, quorumNeededError{needed}
+		return false, quorumNeededError{quorumErr}
 	}
 	return true, m.dropSelf(ctx)
 }
 
-// listGuests lists the guests under this node's path, or under any node's.
+// listGuests lists the guests under this node's path, or under any node's. It skips stray configuration files, which do
+// not count as guests.
 func (m *Service) listGuests(ctx context.Context, anywhere bool) ([]model.VMID, error) {
 	prefix := model.ConfigPrefix + "nodes/"
 	if !anywhere {

@@ -153,9 +153,9 @@ func (m *Service) DropNode(ctx context.Context, node string) error {
 	}
 	keys, err := m.Store.Get(ctx, state.TicketKeysKey, store.Linearizable)
 	if err == nil || errors.Is(err, store.ErrNotFound) {
-		gone, _ := m.Roster.Node(node) // an earlier attempt may have deleted the record
+		removed, _ := m.Roster.Node(node) // an earlier attempt may have deleted the record
 		remaining := slices.DeleteFunc(m.Roster.Nodes(), func(n model.Node) bool { return n.Name == node })
-		if err := m.checkQuorumWithout(ctx, gone, remaining); err != nil {
+		if err := m.checkQuorumWithout(ctx, removed, remaining); err != nil {
 			return err
 		}
 		err = m.deleteRecords(ctx, node, store.Txn{
@@ -177,9 +177,9 @@ func (m *Service) DropNode(ctx context.Context, node string) error {
 	return nil
 }
 
-// deleteRecords deletes a node's member and liveness records in one transaction with also. It fails if they change
-// concurrently.
-func (m *Service) deleteRecords(ctx context.Context, node string, also store.Txn) error {
+// deleteRecords deletes a node's member and liveness records in one transaction with the conditions and writes of
+// extra. It fails if they change concurrently.
+func (m *Service) deleteRecords(ctx context.Context, node string, extra store.Txn) error {
 	var t store.Txn
 	for _, key := range []string{model.NodePrefix + node, model.LivePrefix + node} {
 		kv, err := m.Store.Get(ctx, key, store.Linearizable)
@@ -197,9 +197,9 @@ func (m *Service) deleteRecords(ctx context.Context, node string, also store.Txn
 		return nil
 	}
 	t.If = slices.DeleteFunc(t.If, func(c store.Cond) bool { // the caller's condition on a key takes precedence
-		return slices.ContainsFunc(also.If, func(other store.Cond) bool { return other.Key == c.Key })
+		return slices.ContainsFunc(extra.If, func(other store.Cond) bool { return other.Key == c.Key })
 	})
-	t.If, t.Then = append(t.If, also.If...), append(t.Then, also.Then...)
+	t.If, t.Then = append(t.If, extra.If...), append(t.Then, extra.Then...)
 	_, err := m.Store.Txn(ctx, t)
 	return err
 }

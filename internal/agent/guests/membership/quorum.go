@@ -14,7 +14,8 @@ import (
 const probeTimeout = 5 * time.Second
 
 // missingVoters returns the etcd voters among the remaining nodes that are not up, if the others do not form a majority
-// without them. A voter that is leaving counts only while it is not up, because it then cannot give up its vote.
+// without them. A voter that is leaving counts only while it is not up, because it then cannot give up its vote. A
+// Suspended one, whose etcd member is stopped for lack of disk space, is never up.
 func missingVoters(ctx context.Context, remaining []model.Node, up func(context.Context, string) bool) []model.Node {
 	voters := slices.DeleteFunc(slices.Clone(remaining), func(n model.Node) bool { return n.Votes == 0 })
 	leaving := slices.ContainsFunc(voters, func(n model.Node) bool { return n.Leaving })

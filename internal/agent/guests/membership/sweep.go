@@ -72,7 +72,8 @@ func ownsMember(n model.Node, x etcd.Member) bool {
 	return x.Name == n.Name || x.Name == "" && slices.Contains(x.PeerURLs, PeerURLs(n)[0])
 }
 
-// sweepKeys deletes the state of nodes without a record, unless a node of that name joins meanwhile.
+// sweepKeys deletes the store keys of nodes without a record, unless a node of that name joins meanwhile. That includes
+// the lists of volumes that recovered guests left behind on such a node.
 func (m *Service) sweepKeys(ctx context.Context) error {
 	snap := m.Cache.Snapshot()
 	var t store.Txn

@@ -37,7 +37,7 @@ type Deps struct {
 	StorageError func(storage, guest, reason string)
 	// LostLocks reports whether the NFS server has dropped a process's locks on a file. See sys.HasLostLocks.
 	LostLocks func(pid int, path string) bool
-	// KeptRunning reports whether HA restarts the guest if it stops.
+	// KeptRunning reports whether HA is to keep the guest running, and so restarts it if it stops.
 	KeptRunning func(model.VMID) bool
 	Restart     func(ctx context.Context, id model.VMID, p *guest.Process, why string) error
 }
@@ -60,8 +60,9 @@ type Container interface {
 	DaemonPID() int
 }
 
-// WatchContainer keeps the faults of p current and reacts to them, until ctx ends. The container's volume server
-// repeats failed requests by itself, also while no agent runs.
+// WatchContainer keeps the faults of p current and reacts to them, until ctx ends. The container's volume server (the
+// process that serves its disk images) holds back failed requests and repeats them by itself, also while the agent (the
+// per-node daemon) is down. A fault's Held field says why it is holding requests.
 func (s *Service) WatchContainer(ctx context.Context, id model.VMID, p *guest.Process, c Container) {
 	idle := make(chan struct{}, 1) // has a token while no reaction is in progress
 	idle <- struct{}{}
@@ -84,23 +85,23 @@ func (s *Service) WatchContainer(ctx context.Context, id model.VMID, p *guest.Pr
 }
 
 func (s *Service) record(id model.VMID, p *guest.Process, faults []lxc.Fault) {
-	var now []guest.DiskFault
+	var current []guest.DiskFault
 	for _, f := range faults {
 		if f.Held != nil {
-			now = append(now, guest.DiskFault{Key: f.Mount.Key, Volume: f.Mount.Volume, Reason: f.Held.Reason})
+			current = append(current, guest.DiskFault{Key: f.Mount.Key, Volume: f.Mount.Volume, Reason: f.Held.Reason})
 		}
 		if f.ReadOnly {
-			now = append(now, guest.DiskFault{Key: f.Mount.Key, Volume: f.Mount.Volume, ReadOnly: true})
+			current = append(current, guest.DiskFault{Key: f.Mount.Key, Volume: f.Mount.Volume, ReadOnly: true})
 		}
 	}
 	before := p.DiskFaults()
-	p.SetDiskFaults(now...)
-	for _, f := range now {
+	p.SetDiskFaults(current...)
+	for _, f := range current {
 		if !slices.Contains(before, f) {
 			s.deps.Log.Warn("container disk fault", "vmid", id, "why", f.String())
 		}
 	}
-	if len(before) > 0 && len(now) == 0 {
+	if len(before) > 0 && len(current) == 0 {
 		s.deps.Log.Info("container has no disk fault any more", "vmid", id)
 	}
 }
@@ -142,9 +143,9 @@ func (s *Service) reactToHeldRequests(
 
 func (s *Service) restartReadOnly(ctx context.Context, id model.VMID, p *guest.Process, key string) error {
 	s.mu.Lock()
-	last, again := s.restarted[id]
+	last, restartedBefore := s.restarted[id]
 	s.mu.Unlock()
-	if again && time.Since(last) < restartInterval || !s.deps.KeptRunning(id) {
+	if restartedBefore && time.Since(last) < restartInterval || !s.deps.KeptRunning(id) {
 		return nil
 	}
 	if err := s.deps.Restart(ctx, id, p, key+" is read-only after a file system error"); err != nil {

@@ -21,7 +21,7 @@ const (
 	postTimeout = 10 * time.Second
 )
 
-// Findings lists the current faults of this node's guests for doctor.
+// Findings lists the current faults of this node's guests for `sauh doctor`.
 func (s *Service) Findings() (all []doctor.Defect) {
 	running := s.deps.Running()
 	for _, id := range slices.Sorted(maps.Keys(running)) {

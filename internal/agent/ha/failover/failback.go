@@ -23,8 +23,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// This file handles the disks of a failed node after it has returned. A failover record (model.Failover) tracks the
-// steps. Its Snapshot is empty until the new owner has promoted its replicas, that is, made them the guest's disks.
+// This file handles the disks of a failed node after it has returned. A failover record (model.Failover) in the store
+// tracks two steps. Its Snapshot is empty until the new owner (To) has promoted its replicas, that is, made them the
+// guest's disks. Settled is set once the failed node has set its old disks aside under new names, which Kept lists.
 
 // The delay after a failed attempt grows from retryDelay to maxRetryDelay, because each attempt may create a task, and
 // only a limited number of tasks is kept.
@@ -33,8 +34,9 @@ const (
 	maxRetryDelay = 5 * time.Minute
 )
 
-// vanished reports whether the disks of a failover record have been missing for VanishAfter, and so count as deleted.
-func (f *Service) vanished(key string, missing bool) bool {
+// missingTooLong reports whether the disks of a failover record have been missing for VanishAfter, and so count as
+// deleted.
+func (f *Service) missingTooLong(key string, missing bool) bool {
 	since, known := f.missingSince[key]
 	switch {
 	case !missing:
@@ -97,7 +99,7 @@ func (f *Service) reconcile(
 	case err != nil && v.Snapshot == "" && failedNode == f.Node:
 		return f.write(ctx, id, f.Node, rec.Revision, nil)
 	case v.Snapshot == "" && v.To == f.Node && g.Node == f.Node && f.Liveness.Online(failedNode):
-		return f.giveBack(ctx, id, failedNode, rec)
+		return f.returnToFailedNode(ctx, id, failedNode, rec)
 	case v.Snapshot == "":
 		return nil // the replicas are not promoted yet, so the failed node's disks are still the newest
 	case failedNode == f.Node && g.Node != f.Node && !v.Settled:
@@ -110,9 +112,9 @@ func (f *Service) reconcile(
 	return nil
 }
 
-// giveBack returns a guest that cannot start from its replicas here to its previous node, which is online again and has
-// all its data. Otherwise the guest could neither run nor migrate.
-func (f *Service) giveBack(
+// returnToFailedNode undoes a failover if the guest cannot start from its replicas here. It moves the guest back to the
+// failed node, which is online again and has all its data. Otherwise the guest could neither run nor migrate.
+func (f *Service) returnToFailedNode(
 	ctx context.Context, id model.VMID, failedNode string, rec storecache.Record[model.Failover],
 ) error {
 	unusable := f.CheckReplicas(ctx, rec.Value)
@@ -141,7 +143,9 @@ func (f *Service) giveBack(
 		if err != nil {
 			return err
 		}
-		// protected is the key of the protection record, which says which node may run an HA-managed guest.
+		// protected is the key of the protection record, which says which node may run an HA-managed guest. The
+		// transaction also requires that no migration record (IntentPrefix) exists, and removes the guest's reattached
+		// volumes from the record of those left behind on the failed node (DropLeft).
 		to, record, protected := o.Kind().ConfigKey(failedNode, id), model.FailoverKey(id, failedNode),
 			model.ProtectedPrefix+
 				id.String()
@@ -160,8 +164,8 @@ func (f *Service) giveBack(
 			txn.Then = append(txn.Then, store.Put(protected, state.MustJSON(model.Protected{Node: failedNode})))
 		}
 		var revision int64
-		returned := func(l state.LeftLine) bool { return l.AttachedIn(conf, failedNode, o.Storages.All) }
-		if err = state.DropLeft(ctx, f.Store, &txn, id, returned); err == nil {
+		reattached := func(l state.LeftLine) bool { return l.AttachedIn(conf, failedNode, o.Storages.All) }
+		if err = state.DropLeft(ctx, f.Store, &txn, id, reattached); err == nil {
 			revision, err = f.Store.Txn(ctx, txn)
 		}
 		if err != nil {
@@ -178,20 +182,21 @@ func (f *Service) giveBack(
 
 // withDroppedOptions returns a guest's configuration with the options that the failover dropped, except for those that
 // were set again since.
-func withDroppedOptions(o guest.Ownership, left map[string]string) (*pveconf.Guest, error) {
+func withDroppedOptions(o guest.Ownership, dropped map[string]string) (*pveconf.Guest, error) {
 	conf, err := o.Parse()
 	if err != nil {
 		return nil, err
 	}
-	for _, key := range slices.Sorted(maps.Keys(left)) {
+	for _, key := range slices.Sorted(maps.Keys(dropped)) {
 		if now, ok := conf.Get(key); !ok || now == qemuvm.EmptyDrive {
-			err = errors.Join(err, conf.Set(key, left[key]))
+			err = errors.Join(err, conf.Set(key, dropped[key]))
 		}
 	}
 	return conf, err
 }
 
-// setAside preserves this node's old disks of a guest under new names. They have the writes that the failover lost.
+// setAside preserves this node's old disks of a guest under new names. They have the writes that the failover lost. If
+// this node will be a replication target, it also seeds the new replicas from them, to avoid a full sync.
 func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Record[model.Failover]) error {
 	if f.Processes.CheckAbsent(id) != nil {
 		return nil // the process is being killed
@@ -201,7 +206,7 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Re
 		return err // for example, the pool is missing; start no task yet
 	}
 	// disks that were already renamed count as missing too, which is harmless
-	gone := f.vanished(id.String(), len(existing) < len(rec.Value.Volumes))
+	gone := f.missingTooLong(id.String(), len(existing) < len(rec.Value.Volumes))
 	upid, err := f.Tasks.Start(ctx, "setaside", id, "preserving old disks after failover", func(
 		ctx context.Context, t *task.Task,
 	) error {
@@ -259,7 +264,7 @@ func (f *Service) pruneKeptDisks(ctx context.Context, id model.VMID, rec storeca
 		return !ok
 	})
 	switch missing := len(next.Kept) < len(rec.Value.Kept); {
-	case !f.vanished(id.String(), missing) && len(rec.Value.Kept) > 0:
+	case !f.missingTooLong(id.String(), missing) && len(rec.Value.Kept) > 0:
 		return nil
 	case len(next.Kept) == 0:
 		return f.write(ctx, id, f.Node, rec.Revision, nil)

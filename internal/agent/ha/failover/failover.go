@@ -125,12 +125,12 @@ func (f *Service) takeOver(ctx context.Context, t *task.Task, g state.Guest, r a
 	if err != nil {
 		return err
 	}
-	move, err := f.fenceOwner(ctx, g, r.NodeIsOff, t.Logf)
+	recovery, err := f.fenceOwner(ctx, g, r.NodeIsOff, t.Logf)
 	if err != nil {
 		return err
 	}
-	move.Replica = replica
-	revision, err := MoveConfig(ctx, f.Store, move, unreplicated, t.Logf)
+	recovery.Replica = replica
+	revision, err := MoveConfig(ctx, f.Store, recovery, unreplicated, t.Logf)
 	if errors.Is(err, store.ErrConflict) {
 		return model.Errorf(model.ErrConflict,
 			"cannot fail over guest %s: node %s has returned, or the guest was modified concurrently; check `%s list`",
@@ -175,7 +175,8 @@ func (f *Service) planReplicas(
 	return replica, unreplicated, err
 }
 
-// usableReplica returns this node's replica of the given local disks, if its data loss is allowed or accepted.
+// usableReplica returns this node's replica of the given local disks, if its data loss (Lost) is within the job's limit
+// (Bound) or the user accepts it.
 func (f *Service) usableReplica(
 	ctx context.Context, g state.Guest, localDisks []pveconf.Disk, acceptLoss bool, logf func(string, ...any),
 ) (*ha.Replica, error) {
@@ -208,7 +209,8 @@ func (f *Service) usableReplica(
 	return c.Replicas(), nil
 }
 
-// checkSynchronous refuses a stale replica unless the loss is accepted.
+// checkSynchronous refuses a stale replica unless the loss is accepted. A replica whose resync was interrupted
+// (Partial) may be inconsistent, unless it has a fallback, a consistent state saved before the resync.
 func (f *Service) checkSynchronous(
 	g state.Guest, c VerifiedReplicas, acceptLoss bool, logf func(string, ...any),
 ) error {
@@ -237,8 +239,11 @@ func (f *Service) CheckReplicas(ctx context.Context, v model.Failover) error {
 	return err
 }
 
-// fenceOwner checks that the guest can no longer be running on its owner, fences that node, and returns the recovery
-// that this allows.
+// fenceOwner checks that the guest can no longer be running on its owner, marks that node as fenced in its liveness
+// record (model.Live, the store key with which it renews its lease), and returns the recovery that this allows.
+//
+// An expired lease is enough if the guest's protection record names the owner, which means that the guest was
+// registered there for self-fencing. Otherwise the owner must have shut down cleanly or be confirmed to be powered off.
 func (f *Service) fenceOwner(
 	ctx context.Context, g state.Guest, confirmedOff bool, logf func(string, ...any),
 ) (m ha.Recover, err error) {
@@ -263,12 +268,12 @@ func (f *Service) fenceOwner(
 			return m, state.WriteError("mark node "+g.Node+" as fenced", err)
 		}
 	}
-	prot, err := storecache.Read[model.Protected](ctx, f.Store, model.ProtectedPrefix+g.ID.String())
+	protection, err := storecache.Read[model.Protected](ctx, f.Store, model.ProtectedPrefix+g.ID.String())
 	if err != nil {
 		return m, state.WriteError("look up guest "+g.ID.String(), err)
 	}
-	guarded := prot.Value.Node == g.Node && (live.CoversGuest(g.ID) || sinceRenewal >= f.TakeoverDelay)
-	if !live.CleanShutdown && !guarded {
+	selfFenced := protection.Value.Node == g.Node && (live.CoversGuest(g.ID) || sinceRenewal >= f.TakeoverDelay)
+	if !live.CleanShutdown && !selfFenced {
 		if err := f.ConfirmPowerOff(ctx, g, confirmedOff, logf); err != nil {
 			return m, err
 		}
@@ -276,7 +281,7 @@ func (f *Service) fenceOwner(
 	to, err := storecache.Read[model.Node](ctx, f.Store, model.NodePrefix+f.Node)
 	return ha.Recover{
 		VMID: g.ID, From: g.Node, To: f.Node, LiveRevision: revision, ConfigRevision: g.Revision,
-		ProtectedRevision: prot.Revision, ToRevision: to.Revision,
+		ProtectedRevision: protection.Revision, ToRevision: to.Revision,
 		DropLock: ha.IsStaleLock(g.Config.Lock()), Kind: ha.KindOf(g.Kind()),
 	}, err
 }
@@ -347,21 +352,21 @@ func (f *Service) unreplicated(g state.Guest, localDisks []pveconf.Disk) (keys [
 			}
 		}
 	}
-	replicated := slices.ContainsFunc(jobs.Value, func(job pveconf.Replication) bool { return job.Guest == g.ID })
+	hasJob := slices.ContainsFunc(jobs.Value, func(job pveconf.Replication) bool { return job.Guest == g.ID })
 	for _, d := range localDisks {
-		never := !replicated || d.NoReplicate || strings.HasPrefix(d.Volume, "/")
-		if !hasReplica[d.Key] && (never || len(hasReplica) > 0) {
+		neverReplicated := !hasJob || d.NoReplicate || strings.HasPrefix(d.Volume, "/")
+		if !hasReplica[d.Key] && (neverReplicated || len(hasReplica) > 0) {
 			keys = append(keys, d.Key)
 		}
 	}
 	disks := slices.DeleteFunc(g.Config.Drives(), func(d pveconf.Disk) bool { return d.CDROM })
-	boots := slices.DeleteFunc(g.Config.BootDevices(), func(key string) bool {
+	bootDisks := slices.DeleteFunc(g.Config.BootDevices(), func(key string) bool {
 		return !slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return d.Key == key })
 	})
 	if g.Kind() == model.CT {
-		boots = []string{"rootfs"}
+		bootDisks = []string{"rootfs"}
 	}
-	if len(boots) > 0 && slices.Contains(keys, boots[0]) ||
+	if len(bootDisks) > 0 && slices.Contains(keys, bootDisks[0]) ||
 		!slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return !slices.Contains(keys, d.Key) }) {
 		return nil
 	}
@@ -398,7 +403,7 @@ func ReplicasOf(
 		return nil, state.InFile(state.ReplicationCfgKey, err).Error()
 	}
 	live, _ := storecache.Get[model.Live](s, model.LivePrefix+node)
-	before, _ := storecache.Get[model.Failover](s, model.FailoverKey(id, node))
+	previousFailover, _ := storecache.Get[model.Failover](s, model.FailoverKey(id, node))
 	var volumes []string
 	for _, d := range localDisks {
 		volumes = append(volumes, d.Volume)
@@ -414,7 +419,7 @@ func ReplicasOf(
 			continue
 		}
 		out = append(out, VerifiedReplicas{
-			snapsync.ReplicaSetOf(job, state.Value, live.Value, now), state.Revision, volumes, before,
+			snapsync.ReplicaSetOf(job, state.Value, live.Value, now), state.Revision, volumes, previousFailover,
 		})
 	}
 	slices.SortStableFunc(out, func(a, b VerifiedReplicas) int { return cmp.Compare(a.Lost, b.Lost) })

@@ -82,8 +82,8 @@ func leaveBehind(
 		}
 		left[d.Key] = value
 	}
-	next, unreadable := conf.Pending()
-	if unreadable != nil {
+	next, pendingErr := conf.Pending()
+	if pendingErr != nil {
 		return left, err // the guest starts without the unreadable pending changes
 	}
 	taken := func(key string) bool { _, has := conf.Get(key); return has || left[key] != "" }
@@ -131,7 +131,8 @@ func MoveConfig(
 	return revision, err
 }
 
-// HandOver is like MoveConfig, but is called by the current owner of a stopped guest on shared storage.
+// HandOver is like MoveConfig, but needs no fencing: the current owner calls it to give a stopped guest on shared
+// storage to another node.
 func HandOver(ctx context.Context, st store.Store, a ha.Handover, logf func(string, ...any)) (int64, error) {
 	txn, move := state.Comparing(a.Compares()), ha.Recover{VMID: a.VMID, Kind: a.Kind, From: a.From, To: a.To}
 	d, err := reassign(ctx, st, &txn, move, nil)
@@ -156,7 +157,8 @@ func putProtectionRecord(id model.VMID, node string) store.Op {
 	return store.Put(model.ProtectedPrefix+id.String(), state.MustJSON(model.Protected{Node: node}))
 }
 
-// reassign adds to txn the move of a guest's configuration, and the record of what it leaves behind.
+// reassign adds to txn the move of a guest's configuration, and the record of the volumes that it leaves behind on the
+// old node.
 func reassign(
 	ctx context.Context, st store.Store, txn *store.Txn, a ha.Recover, unreplicated []string,
 ) (d Departure, err error) {
@@ -170,7 +172,7 @@ func reassign(
 	if err != nil {
 		return d, err
 	}
-	if conf, unreadable := pveconf.ParseKind(kind, file); unreadable == nil { // an unreadable file moves unchanged
+	if conf, parseErr := pveconf.ParseKind(kind, file); parseErr == nil { // an unreadable file moves unchanged
 		if d, err = PlanDeparture(conf, all, a.Replica != nil, unreplicated); err != nil {
 			return d, fmt.Errorf("move guest %s: %w", a.VMID, err)
 		}

@@ -44,7 +44,7 @@ func notMisplaced(kind model.GuestKind, id model.VMID, owner, to string) error {
 // counts as present.
 func (f *Service) localVolumes(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set,
-) (held, missing []string, err error) {
+) (present, missing []string, err error) {
 	for _, d := range LocalDisks(conf, set.All) {
 		has := true
 		if _, isVolume := state.VolumeStorage(d.Volume); isVolume {
@@ -53,12 +53,12 @@ func (f *Service) localVolumes(
 			}
 		}
 		if has && !f.Synchronous.IsReplica(id, d.Volume) {
-			held = append(held, d.Volume)
+			present = append(present, d.Volume)
 		} else {
 			missing = append(missing, d.Volume)
 		}
 	}
-	return held, missing, nil
+	return present, missing, nil
 }
 
 // checkMisplaced returns an error unless a guest of an online node can fail over to this one.
@@ -133,7 +133,8 @@ func (f *Service) Release(ctx context.Context, to string, r ReleaseRequest) (int
 	if err != nil {
 		return 0, state.WriteError(what, err)
 	}
-	// protected is the key of the protection record, which says which node may run an HA-managed guest.
+	// protected is the key of the protection record, which says which node may run an HA-managed guest. The transaction
+	// also requires that no migration record (IntentPrefix) exists.
 	file, protected := o.Kind().ConfigKey(to, r.VMID), model.ProtectedPrefix+r.VMID.String()
 	txn := store.Txn{
 		If: []store.Cond{
@@ -161,16 +162,16 @@ func (f *Service) checkRelease(ctx context.Context, id model.VMID, o guest.Owner
 	if err != nil {
 		return err
 	}
-	held, missing, err := f.localVolumes(ctx, id, conf, o.Storages)
+	present, missing, err := f.localVolumes(ctx, id, conf, o.Storages)
 	switch lock := conf.Lock(); {
 	case err != nil:
 		return model.Errorf(model.ErrUnavailable, "node %s cannot check the disks of guest %s: %v", f.Node, id, err)
 	case len(missing) == 0:
 		return notMisplaced(o.Kind(), id, f.Node, to)
-	case len(held) > 0:
+	case len(present) > 0:
 		return model.Errorf(model.ErrBusy, "node %s lacks %s of guest %s, but has %s; detach the missing disks with "+
 			"`%s set %[3]s --delete DRIVE`",
-			f.Node, strings.Join(missing, ", "), id, strings.Join(held, ", "), o.Kind().Command())
+			f.Node, strings.Join(missing, ", "), id, strings.Join(present, ", "), o.Kind().Command())
 	case lock != "" && lock != disks.LockSuspended:
 		return model.Errorf(model.ErrBusy, "guest %s is locked (%s); run `%s unlock %[1]s` first",
 			id, lock, o.Kind().Command())

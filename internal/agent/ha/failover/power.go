@@ -53,26 +53,28 @@ func (f *Service) queryPower(ctx context.Context, node string, confirmed bool) (
 	if err != nil {
 		return fence.Outcome{}, state.WriteError("look up node "+node, err)
 	}
-	signs := func() []corefence.Sign { return f.Fencing.LivenessSignals(node) }
-	a, known := f.powerResults[node]
-	allows := provesOff(a.Outcome) || confirmed && !slices.ContainsFunc(a.Results, deniesOff)
-	seen := slices.ContainsFunc(signs(), func(s corefence.Sign) bool { return s.At >= a.began })
-	if known && a.liveRevision == live.Revision && !seen && a.age() < f.reuseFor && (allows || requested < a.ended) {
-		return a.Outcome, nil
+	livenessSignals := func() []corefence.Sign { return f.Fencing.LivenessSignals(node) }
+	result, known := f.powerResults[node]
+	allowsFailover := provesOff(result.Outcome) || confirmed && !slices.ContainsFunc(result.Results, deniesOff)
+	seenAlive := slices.ContainsFunc(livenessSignals(), func(s corefence.Sign) bool { return s.At >= result.began })
+	if known && result.liveRevision == live.Revision && !seenAlive && result.age() < f.reuseFor &&
+		(allowsFailover || requested < result.ended) {
+		return result.Outcome, nil
 	}
 	delete(f.powerResults, node)
-	a = powerResult{liveRevision: live.Revision, began: sys.BootTime()}
+	result = powerResult{liveRevision: live.Revision, began: sys.BootTime()}
 	devices := f.Fencing.Set(f.Cache.Snapshot(), fencing.SetKey{Node: node, Purpose: "failover"})
 	// Retry while a device is still busy with a cancelled query: it has not been asked yet, and might report "on".
-	for a.Outcome = devices.Query(ctx, signs); ctx.Err() == nil && !provesOff(a.Outcome) && anyBusy(a.Outcome); {
+	for result.Outcome = devices.Query(ctx, livenessSignals); ctx.Err() == nil && !provesOff(result.Outcome) &&
+		anyBusy(result.Outcome); {
 		wait.Sleep(ctx, 20*time.Millisecond)
-		a.Outcome = devices.Query(ctx, signs)
+		result.Outcome = devices.Query(ctx, livenessSignals)
 	}
-	if a.ended = sys.BootTime(); ctx.Err() != nil { // a BMC may have been about to report "on"
+	if result.ended = sys.BootTime(); ctx.Err() != nil { // a BMC may have been about to report "on"
 		return fence.Outcome{}, ctx.Err()
 	}
-	f.powerResults[node] = a
-	return a.Outcome, nil
+	f.powerResults[node] = result
+	return result.Outcome, nil
 }
 
 // age returns the age of the result. For a proof of power-off, it counts from the device's last reading, because the

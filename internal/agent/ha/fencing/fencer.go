@@ -240,13 +240,13 @@ func (f *Fencer) SinceContact(node string) time.Duration {
 
 // Describe fills in a member's fence methods and signs of life for the manager.
 func (f *Fencer) Describe(snap storecache.Snapshot, m *ha.Member) {
-	now, heard := sys.BootTime(), time.Duration(-1)
+	now, lastContact := sys.BootTime(), time.Duration(-1)
 	for _, s := range f.LivenessSignals(m.Name) {
-		heard = max(heard, s.At)
+		lastContact = max(lastContact, s.At)
 		m.Heartbeats = m.Heartbeats || s.Kind == corefence.Heartbeat
 	}
-	if heard >= 0 {
-		m.SinceContact = max(now-heard, 1)
+	if lastContact >= 0 {
+		m.SinceContact = max(now-lastContact, 1)
 	}
 	cfg, _ := methodsFor(snap, m.Name)
 	if len(cfg) == 0 {
@@ -300,7 +300,7 @@ func IsRefusal(err error) bool {
 
 // trigger makes one method power off or blocklist the node, if the manager's decision is still valid.
 func (f *Fencer) trigger(ctx context.Context, a ha.TriggerFence) (ha.Event, error) {
-	begun := sys.BootTime()
+	start := sys.BootTime()
 	if IsBlocklist(a.Method) {
 		done, ok := f.lockNode(a.Node)
 		if !ok {
@@ -310,7 +310,7 @@ func (f *Fencer) trigger(ctx context.Context, a ha.TriggerFence) (ha.Event, erro
 	}
 	s := f.Set(f.Cache.Snapshot(), SetKey{a.Node, a.Method, "shoot"})
 	signs := func() []corefence.Sign { return f.signalsForTrigger(a) }
-	proof, err := f.proofOf(a.Node, a.Method, s.Fence(ctx, begun, signs, func(ctx context.Context) error {
+	proof, err := f.proofOf(a.Node, a.Method, s.Fence(ctx, start, signs, func(ctx context.Context) error {
 		if err := f.recheck(ctx, a); err != nil {
 			return err
 		}
@@ -394,7 +394,8 @@ func (f *Fencer) lockNode(node string) (done func(), ok bool) {
 	}, true
 }
 
-// proofOf returns a method's proof, or the reason why there is none. It logs the result if it has changed.
+// proofOf returns a method's proof that the node can no longer write (it is off or blocklisted), or the reason why
+// there is none. A partial proof covers only some of the node's guests. It logs the result if it has changed.
 func (f *Fencer) proofOf(node, method string, out fence.Outcome) (corefence.Proof, error) {
 	proof := out.Proof
 	if proof == nil && len(out.Partial) > 0 {
@@ -431,7 +432,7 @@ func (f *Fencer) proofOf(node, method string, out fence.Outcome) (corefence.Proo
 	return *proof, nil
 }
 
-// Methods returns a node's configured methods, each with the grade that its last test earned.
+// Methods returns a node's configured methods, each with its grade: how far its last test lets HA trust it.
 func (f *Fencer) Methods(node string) ([]fence.Result, error) {
 	snap := f.Cache.Snapshot()
 	if _, err := storecache.Decode(snap, state.FenceCfgKey, pveconf.ParseFence); err != nil {
@@ -575,7 +576,7 @@ func (f *Fencer) checkVacant(ctx context.Context, node string) error {
 	_, err := readLinearizable(ctx, f.Store, model.HARequestPrefix+node, &request)
 	_, merr := readLinearizable(ctx, f.Store, model.HAModeKey, &mode)
 	guests, _, gerr := f.Store.List(ctx, model.ConfigPrefix+"nodes/"+node+"/", store.Linearizable)
-	intents, _, ierr := f.Store.List(ctx, model.IntentPrefix, store.Linearizable)
+	migrations, _, ierr := f.Store.List(ctx, model.IntentPrefix, store.Linearizable)
 	if err := errors.Join(err, merr, gerr, ierr); err != nil {
 		return fmt.Errorf("check %s for guests: %w", node, err)
 	}
@@ -590,9 +591,10 @@ func (f *Fencer) checkVacant(ctx context.Context, node string) error {
 				id, node, node)
 		}
 	}
-	for _, kv := range intents {
-		var in model.Intent
-		if err := json.Unmarshal(kv.Value, &in); err != nil || in.Source == node || in.Target == node {
+	for _, kv := range migrations {
+		var migration model.Intent
+		if err := json.Unmarshal(kv.Value, &migration); err != nil || migration.Source == node ||
+			migration.Target == node {
 			return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish",
 				strings.TrimPrefix(kv.Key, model.IntentPrefix))
 		}
@@ -615,21 +617,21 @@ func readLinearizable(ctx context.Context, st store.Store, key string, out any) 
 	return kv.ModRevision, nil
 }
 
-// testMethods tests the named methods and records the results. ready is nil for a query-only test, and otherwise runs
-// right before the power-off.
+// testMethods tests the named methods and records the results. beforePowerOff is nil for a query-only test, and
+// otherwise runs right before the power-off.
 func (f *Fencer) testMethods(
-	ctx context.Context, node string, ready func(context.Context) error, names []string,
+	ctx context.Context, node string, beforePowerOff func(context.Context) error, names []string,
 ) ([]corefence.TestResult, error) {
 	s := f.Set(f.Cache.Snapshot(), SetKey{Node: node, Purpose: "rehearse"})
 	results := s.Test(ctx, fence.TestOptions{
 		At: time.Now().Unix(), LivenessSignals: func() []corefence.Sign {
 			return f.LivenessSignals(node)
-		}, BeforePowerOff: ready, Names: names,
+		}, BeforePowerOff: beforePowerOff, Names: names,
 	})
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	if failed := func(r corefence.TestResult) bool { return r.Failed != "" }; ready == nil &&
+	if failed := func(r corefence.TestResult) bool { return r.Failed != "" }; beforePowerOff == nil &&
 		slices.ContainsFunc(results, failed) && f.unresponsive(node) {
 		return nil, model.Errorf(model.ErrUnavailable,
 			"node %s became unresponsive during the test, so the result is inconclusive", node)
@@ -656,10 +658,10 @@ func (f *Fencer) testMethods(
 // unresponsive reports whether another node may be failing: its last sign of life is older than a healthy node's would
 // be.
 func (f *Fencer) unresponsive(node string) bool {
-	const usual = 2 * time.Second
+	const maxHealthyAge = 2 * time.Second
 	now := sys.BootTime()
 	return node != f.Node && !slices.ContainsFunc(f.LivenessSignals(node), func(s corefence.Sign) bool {
-		return now-s.At <= usual
+		return now-s.At <= maxHealthyAge
 	})
 }
 
@@ -694,10 +696,10 @@ func (f *Fencer) unblockReturned(ctx context.Context) {
 		cfg, _ := methodsFor(snap, node)
 		blocklist := slices.ContainsFunc(cfg, func(m pveconf.FenceMethod) bool { return IsBlocklist(m.Name()) })
 		f.mu.Lock()
-		done := f.unblocked[node]
+		unblockedBelowEpoch := f.unblocked[node]
 		f.mu.Unlock()
 		if !blocklist || l.Value.Fenced || l.Value.CleanShutdown || !f.Liveness.Online(node) && node != f.Node ||
-			done > l.Value.Epoch {
+			unblockedBelowEpoch > l.Value.Epoch {
 			continue
 		}
 		f.unblock(ctx, snap, node, l.Value.Epoch)
@@ -741,7 +743,7 @@ func (f *Fencer) unblock(ctx context.Context, snap storecache.Snapshot, node str
 	defer done()
 	ctx, cancel := context.WithTimeout(ctx, f.Profile.Stretch(unblockTimeout))
 	defer cancel()
-	alive := func(ctx context.Context) error {
+	beforeRemoval := func(ctx context.Context) error {
 		if err := f.recordUnblock(ctx, node); err != nil {
 			return err
 		}
@@ -749,7 +751,7 @@ func (f *Fencer) unblock(ctx context.Context, snap storecache.Snapshot, node str
 	}
 	err := f.Set(snap, SetKey{
 		Node: node, Purpose: "release",
-	}).Release(ctx, corefence.Dead{Node: node, Epoch: epoch}, alive)
+	}).Release(ctx, corefence.Dead{Node: node, Epoch: epoch}, beforeRemoval)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err == nil {

@@ -15,8 +15,9 @@ type blocklisting struct {
 }
 
 // mayOverlap returns a predicate for the guests that may legitimately have two processes: they were recovered after
-// their node was blocklisted, and the old process runs until that node's lease expires. Heartbeats omit them until
-// then, so that only a longer overlap raises an alarm.
+// their node was put on Ceph's blocklist, and the old process runs until that node's lease expires. Heartbeats omit
+// them until then, so that only a longer overlap raises an alarm. A liveness record's Covers field is set if the
+// fencing applies only to some of the node's guests, as a blocklist entry does.
 func (b *Heartbeats) mayOverlap(snap storecache.Snapshot, now time.Duration) func(model.VMID) bool {
 	// a record that cannot be decoded exempts no guest
 	records, _ := storecache.List[model.Live](snap, model.LivePrefix)

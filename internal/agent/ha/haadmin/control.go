@@ -79,10 +79,10 @@ func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove
 		return api.HAMove{}, err
 	}
 	out := api.HAMove{SID: sid, Node: node}
-	p, c := h.Assessment(), ha.Command{Kind: ha.CommandKind(kind), Target: node}
-	refusal, with := p.Refusal(id, c)
+	assessment, c := h.Assessment(), ha.Command{Kind: ha.CommandKind(kind), Target: node}
+	refusal, movedTogether := assessment.Refusal(id, c)
 	if refusal != "" {
-		for _, b := range p.Blocks(id, node) {
+		for _, b := range assessment.Blocks(id, node) {
 			cause := "resource-affinity"
 			if b.ByNodes {
 				cause = "node-affinity"
@@ -94,12 +94,12 @@ func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove
 		}
 		return out, model.Errorf(model.ErrBusy, "%s cannot %s to %s: %s", sid, kind, node, refusal)
 	}
-	if p.Restarts(id, c.Kind) { // the guest's node repeats this check before it stops the guest
+	if assessment.Restarts(id, c.Kind) { // the guest's node repeats this check before it stops the guest
 		if err := h.CheckRelocation(ctx, id, node); migration.IsRefusal(err, node, id) {
 			return out, model.Errorf(model.ErrBusy, "%s cannot %s to %s, and keeps running: %v", sid, kind, node, err)
 		}
 	}
-	out.With, out.WaitReason = with, p.Frozen(id)
+	out.With, out.WaitReason = movedTogether, assessment.Frozen(id)
 	what := fmt.Sprintf("request that %s %s to %s", sid, kind, node)
 	return out, state.EditRecord(ctx, h.Store, what, model.HACommandPrefix+sid, func([]byte) ([]byte, error) {
 		return state.MustJSON(c), nil

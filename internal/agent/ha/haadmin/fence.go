@@ -234,8 +234,8 @@ func (h *FenceDevices) RemoveFenceMethod(ctx context.Context, id string) error {
 		}
 		return nil
 	}))
-	name, ours := strings.CutPrefix(model.ConfigPrefix+password, FenceSecretKey)
-	if err != nil || !ours || name == "" {
+	name, inFenceDir := strings.CutPrefix(model.ConfigPrefix+password, FenceSecretKey)
+	if err != nil || !inFenceDir || name == "" {
 		return err // a file elsewhere may have other uses
 	}
 	if err := h.SetFenceSecret(ctx, name, ""); err != nil {
@@ -277,11 +277,11 @@ func SecretFile(name, secret string) ([]byte, error) {
 func (h *FenceDevices) FenceMethods(context.Context) ([]api.HAFenceMethod, error) {
 	out := []api.HAFenceMethod{}
 	for _, n := range h.Roster.Hosts() {
-		of, err := h.MethodsOf(n.Name)
+		methods, err := h.MethodsOf(n.Name)
 		if err != nil {
 			return nil, err
 		}
-		out = append(out, of...)
+		out = append(out, methods...)
 	}
 	return out, nil
 }
@@ -294,8 +294,8 @@ func (h *FenceDevices) MethodsOf(node string) ([]api.HAFenceMethod, error) {
 	}
 	tests, _ := fencing.TestResultsOf(h.Cache.Snapshot(), node)
 	out := make([]api.HAFenceMethod, 0, len(methods))
-	for _, sd := range methods {
-		out = append(out, fenceMethod(node, sd.Method, string(sd.Grade), sd.Reason, tests[sd.Method]))
+	for _, method := range methods {
+		out = append(out, fenceMethod(node, method.Method, string(method.Grade), method.Reason, tests[method.Method]))
 	}
 	return out, nil
 }

@@ -30,14 +30,14 @@ func (h *ResourceService) checkLocalDisks(f state.Guest) error {
 		return model.Invalidf("sid", "%s cannot be HA-managed: %s, so no other node could start it; %s", f.SID(), why,
 			fmt.Sprintf(format, args...))
 	}
-	move := fmt.Sprintf("move it to a shared storage with `%s disk move`", f.Kind().Command())
+	moveAdvice := fmt.Sprintf("move it to a shared storage with `%s disk move`", f.Kind().Command())
 	localDisks := failover.LocalDisks(f.Config, set.All)
 	if len(localDisks) == 0 || f.Config.Template() {
-		return refuse("%s", move)
+		return refuse("%s", moveAdvice)
 	}
 	if i := slices.IndexFunc(localDisks, func(d pveconf.Disk) bool { return d.NoReplicate }); i >= 0 {
 		why = set.LocalReason(localDisks[i : i+1])
-		return refuse("remove its option replicate=0, or %s", move)
+		return refuse("remove its option replicate=0, or %s", moveAdvice)
 	}
 	snap := h.Cache.Snapshot()
 	replicas, _ := failover.ReplicasOf(snap, f.ID, f.Node, localDisks, time.Now())
@@ -49,7 +49,7 @@ func (h *ResourceService) checkLocalDisks(f state.Guest) error {
 		return state.InFile(state.ReplicationCfgKey, err)
 	}
 	var refusal error = &api.NoReplicaError{
-		VMID: f.ID, Err: refuse("replicate it with `sauh replication add %s`, or %s", f.ID, move),
+		VMID: f.ID, Err: refuse("replicate it with `sauh replication add %s`, or %s", f.ID, moveAdvice),
 	}
 	for _, job := range jobs.Value {
 		switch {

@@ -126,25 +126,25 @@ const (
 
 // checkTolerance refuses a number of failures that could cost the quorum, which no spare capacity can make up for.
 func checkTolerance(nodes []model.Node, wanted int) error {
-	votes, left := make([]int, 0, len(nodes)), 0
+	votes, remainingVotes := make([]int, 0, len(nodes)), 0
 	for _, n := range nodes {
-		votes, left = append(votes, n.Votes), left+n.Votes
+		votes, remainingVotes = append(votes, n.Votes), remainingVotes+n.Votes
 	}
 	slices.Sort(votes)
-	quorum, most := left/2+1, 0
+	quorum, maxFailures := remainingVotes/2+1, 0
 	for _, v := range slices.Backward(votes) {
-		if left -= v; left < quorum {
+		if remainingVotes -= v; remainingVotes < quorum {
 			break
 		}
-		most++
+		maxFailures++
 	}
-	if wanted <= most {
+	if wanted <= maxFailures {
 		return nil
 	}
-	remedy := fmt.Sprintf("use at most %d", most)
+	remedy := fmt.Sprintf("use at most %d", maxFailures)
 	if len(nodes) < voters.Max {
 		remedy += ", or add nodes first"
 	}
 	return model.Invalidf(tolerateKey, "a %d-node cluster loses quorum if the number of failed nodes exceeds %d; %s",
-		len(nodes), most, remedy)
+		len(nodes), maxFailures, remedy)
 }

@@ -39,14 +39,14 @@ func LogAction(log *slog.Logger) func(ha.Action, error) {
 }
 
 func (l *actionLog) record(a ha.Action, err error) {
-	_, status := a.(ha.SetStatus)
-	_, query := a.(ha.QueryPower) // the fencer logs its errors
+	_, isStatusWrite := a.(ha.SetStatus)
+	_, isPowerQuery := a.(ha.QueryPower) // the fencer logs its errors
 	switch attempts, warn := l.count(a, err); {
-	case err == nil && (status || query):
+	case err == nil && (isStatusWrite || isPowerQuery):
 		l.log.Debug("ha: action completed", "why", a.Why())
 	case err == nil:
 		l.log.Info("ha: action completed", "why", a.Why())
-	case warn && !query:
+	case warn && !isPowerQuery:
 		l.log.Warn("ha: action failed", "why", a.Why(), "err", err, "attempts", attempts)
 	default:
 		l.log.Debug("ha: action failed", "why", a.Why(), "err", err, "attempts", attempts)

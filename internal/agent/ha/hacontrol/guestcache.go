@@ -17,8 +17,8 @@ type guestCache struct {
 	guests  []ha.Guest
 }
 
-// at returns the same as [Guests] for all nodes. The caller may change the elements, but not their slices and maps.
-func (g *guestCache) at(s storecache.Snapshot, c ClusterRecords) []ha.Guest {
+// get returns the same as [Guests] for all nodes. The caller may change the elements, but not their slices and maps.
+func (g *guestCache) get(s storecache.Snapshot, c ClusterRecords) []ha.Guest {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.changed == 0 || g.changed != s.Changed() {
@@ -26,18 +26,18 @@ func (g *guestCache) at(s storecache.Snapshot, c ClusterRecords) []ha.Guest {
 		return slices.Clone(g.guests)
 	}
 	var local []state.Guest // guests with local disks are rebuilt, because their replicas age with each lease renewal
-	var at []int
+	var indexes []int
 	out := slices.Clone(g.guests)
 	for i := range out {
 		if out[i].Local == "" {
 			continue
 		}
 		if f, ok := state.GuestOn(s, out[i].Node, out[i].VMID); ok {
-			local, at = append(local, f), append(at, i)
+			local, indexes = append(local, f), append(indexes, i)
 		}
 	}
 	for i, fresh := range describe(s, c, local) {
-		out[at[i]] = fresh
+		out[indexes[i]] = fresh
 	}
 	return out
 }

@@ -181,8 +181,8 @@ func (h *History) recordStranded(snap storecache.Snapshot, all ha.Failovers, now
 		for _, g := range state.GuestsBelow(snap, f.Node+"/") {
 			status, _ := storecache.Get[ha.Status](snap, model.HAStatusPrefix+g.Kind().SID(g.ID))
 			st := status.Value
-			waits := st.State == ha.StatusRecovery || st.State == ha.StatusFence && overdue
-			if waits && !f.Has(g.ID) && requested()[g.ID] == pveconf.HAStarted {
+			awaitsRecovery := st.State == ha.StatusRecovery || st.State == ha.StatusFence && overdue
+			if awaitsRecovery && !f.Has(g.ID) && requested()[g.ID] == pveconf.HAStarted {
 				node, epoch := f.Node, f.Epoch
 				s := ha.Stranded{VMID: g.ID, Kind: ha.KindOf(g.Kind()), SinceMS: now.UnixMilli(), Reason: st.Reason}
 				h.enqueue(func(all *ha.Failovers) { all.StayedDown(node, epoch, s) })
@@ -228,10 +228,10 @@ func outcomeOf(
 	if since := time.Unix(st.Since, 0); st.Since != 0 && now.Sub(since) > 2*time.Second {
 		at = since
 	}
-	switch current := status.Revision > r.Revision; {
-	case current && st.State == ha.StatusStarted:
+	switch afterRecovery := status.Revision > r.Revision; {
+	case afterRecovery && st.State == ha.StatusStarted:
 		return ha.OutcomeStarted, st.Node, at
-	case current && st.State == ha.StatusError:
+	case afterRecovery && st.State == ha.StatusError:
 		return ha.OutcomeError, st.Node, at
 	case requested == "" || requested == pveconf.HAIgnored:
 		return ha.OutcomeRemoved, r.To, now

@@ -34,10 +34,10 @@ func (m *Manager) saveLastValid(ctx context.Context) {
 	if err != nil || manager.Value.Node != m.Node || !m.Quorate() {
 		return
 	}
-	for key, unreadable := range state.HAInputFiles() {
+	for key, parseError := range state.HAInputFiles() {
 		file, _ := s.Get(key)
 		last, _ := s.Get(state.LastValidKey(key))
-		if last.ModRevision != 0 && bytes.Equal(file.Value, last.Value) || unreadable(s) != nil {
+		if last.ModRevision != 0 && bytes.Equal(file.Value, last.Value) || parseError(s) != nil {
 			continue
 		}
 		_, err := m.Store.Txn(ctx, store.Txn{

@@ -25,7 +25,8 @@ func Params(l lease.Params) ha.Params {
 	return p
 }
 
-// machine runs a state machine of core/ha: it sends views and results, and executes the actions.
+// machine runs a state machine of core/ha: it sends it views (snapshots of its inputs) and the results of actions, and
+// executes the actions. An ha.Wake action sets the timer for the next view.
 type machine struct {
 	Step func(time.Duration, ha.Event) []ha.Action
 	View func() ha.Event
@@ -45,12 +46,12 @@ func (mc machine) run(ctx context.Context, changes ...<-chan struct{}) {
 	for _, c := range changes {
 		wg.Go(func() { forward(ctx, c, merged) })
 	}
-	var wake <-chan time.Time
+	var timer <-chan time.Time
 	feed := func(ev ha.Event) {
-		wake = nil
+		timer = nil
 		for _, a := range mc.Step(sys.BootTime(), ev) {
 			if w, ok := a.(ha.Wake); ok {
-				wake = time.After(max(w.At-sys.BootTime(), time.Millisecond))
+				timer = time.After(max(w.At-sys.BootTime(), time.Millisecond))
 				continue
 			}
 			wg.Go(func() { mc.execute(ctx, a, results) })
@@ -62,7 +63,7 @@ func (mc machine) run(ctx context.Context, changes ...<-chan struct{}) {
 		case <-ctx.Done():
 			return
 		case <-merged:
-		case <-wake:
+		case <-timer:
 		case ev := <-results:
 			feed(ev)
 		}

@@ -37,7 +37,8 @@ type ManagerDeps struct {
 	Woken    <-chan struct{} // signalled when quorum is gained or lost
 }
 
-// Manager runs ha.State. It builds the cluster view, and executes each decision as one transaction.
+// Manager runs ha.State, the HA manager's state machine. It builds the cluster view (a snapshot of the machine's
+// inputs), and executes each decision as one transaction.
 type Manager struct {
 	ManagerDeps
 
@@ -61,7 +62,7 @@ type livenessObserver interface {
 // Run runs the manager, active or on standby, until ctx is done.
 func (m *Manager) Run(ctx context.Context) {
 	if (state.Roster{Cache: m.Cache}).IsWitness(m.Node) {
-		return // the other managers do not count a witness as a member
+		return // a witness only votes, and the other managers do not count it as a member
 	}
 	changed, stop := m.Cache.SubscribeFunc(concernsHA)
 	defer stop()
@@ -102,11 +103,12 @@ func (m *Manager) view(complete bool) ha.View {
 	v := ha.View{
 		Revision: snap.Revision(), Quorate: readable && m.Quorate(), LeaseValid: valid, Manager: manager.Value,
 		ManagerRevision: manager.Revision,
-		Resources:       c.states, Config: c.config, Protected: c.protected, Intents: c.intents, Statuses: c.statuses,
+		Resources:       c.states, Config: c.config, Protected: c.protected, Intents: c.migrations,
+		Statuses: c.statuses,
 		Commands: c.commands, Policy: c.policy, Mode: c.mode, Rules: c.rules, Unix: c.unix,
 	}
 	if complete || manager.Value.Node == m.Node {
-		v.Guests = m.guests.at(snap, c)
+		v.Guests = m.guests.get(snap, c)
 		markIdle(v.Guests, m.idleGuests(snap, c))
 	}
 	loads := m.measuredLoads(snap, c, v.Guests)
@@ -135,7 +137,8 @@ func networksOf(guests []ha.Guest) []string {
 	return slices.Collect(maps.Keys(all))
 }
 
-// member returns a member as this node sees it. An unreadable history counts as empty, and is overwritten.
+// member returns a member as this node sees it. The verdict says whether its lease has expired. Its ha.History is a
+// record that the manager keeps per node; an unreadable one counts as empty, and is overwritten.
 func (m *Manager) member(
 	snap storecache.Snapshot, c ClusterRecords, name string, n storecache.Record[model.Node],
 ) ha.Member {
@@ -162,7 +165,8 @@ func (m *Manager) member(
 	return out
 }
 
-// Do executes an action of the manager as one transaction.
+// Do executes an action of the manager as one transaction. TakeManager makes this node the active manager, and
+// ClearIntent deletes the record of a migration.
 func (m *Manager) Do(ctx context.Context, a ha.Action) (int64, error) {
 	switch a := a.(type) {
 	case ha.TakeManager:

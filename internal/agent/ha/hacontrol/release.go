@@ -10,7 +10,8 @@ import (
 
 // releaseExited removes the cgroups of exited guests from the guard (the node's self-fencing daemon), until ctx is
 // done. The guard refuses that while the node has no lease, so a guest that exits at such a time leaves its cgroup
-// behind. That cgroup would block the guest's handover to another node, and could make the watchdog reset this one.
+// behind. That cgroup would keep HA from reassigning the guest to another node, and could make the watchdog reset this
+// one.
 func (w *Worker) releaseExited(ctx context.Context) {
 	for ; ctx.Err() == nil; wait.Sleep(ctx, w.Params.NoQuorumPoll) {
 		if _, valid := w.Lease.Valid(); !valid {

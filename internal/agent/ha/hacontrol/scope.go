@@ -64,10 +64,10 @@ type trackedGuests struct {
 	ran map[model.VMID]bool
 }
 
-// files returns, by ID, the node's guests that are HA resources, have a protection record (the store's record of which
-// node may run an HA-managed guest), or have or had a process. The worker has nothing to do for any other guest. It
-// kills a process whose guest is missing from the view.
-func (t *trackedGuests) files(s storecache.Snapshot, node string, v ha.LocalView) []state.Guest {
+// configs returns, by ID, the node's guests that are HA resources, have a protection record (the store's record of
+// which node may run an HA-managed guest), or have or had a process. The worker has nothing to do for any other guest.
+// It kills a process whose guest is missing from the view.
+func (t *trackedGuests) configs(s storecache.Snapshot, node string, v ha.LocalView) []state.Guest {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ran == nil {

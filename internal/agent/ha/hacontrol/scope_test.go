@@ -64,7 +64,7 @@ func TestTheWorkerKeepsTrackOfAGuestThatHasRun(t *testing.T) {
 	}
 	for _, when := range []string{"running", "stopped"} {
 		var ids []model.VMID
-		for _, g := range tracked.files(s, "n1", v) {
+		for _, g := range tracked.configs(s, "n1", v) {
 			ids = append(ids, g.ID)
 		}
 		if got := state.JoinIDs(ids); got != "101, 102, 103" {

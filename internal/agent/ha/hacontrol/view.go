@@ -21,25 +21,27 @@ import (
 	"sauh.dev/sauh/internal/core/rules"
 )
 
-// ClusterRecords holds the store records that both HA views need. protected has the protection records, which say on
-// which node each HA-managed guest may run, and intents has the records of migrations in progress.
+// ClusterRecords holds the store records that the views (input snapshots) of both the HA manager and the HA worker
+// need. protected has the protection records, which say on which node each HA-managed guest may run, and migrations has
+// the records of migrations in progress (ha.Intent). live has the liveness records, with which nodes renew their
+// leases.
 type ClusterRecords struct {
-	storages  []pveconf.Storage
-	states    map[model.VMID]pveconf.HAState
-	config    map[model.VMID]ha.Resource
-	protected map[model.VMID]ha.Protected
-	intents   map[model.VMID]ha.Intent
-	statuses  map[model.VMID]ha.StatusRecord
-	commands  map[model.VMID]ha.CommandRecord
-	policy    ha.Policy
-	rules     *rules.Set
-	mode      ha.Mode
-	live      map[string]storecache.Record[model.Live]
-	nodes     map[string]storecache.Record[model.Node]
-	requests  map[string]storecache.Record[ha.NodeRequest]
-	modes     map[string]storecache.Record[ha.NodeMode]
-	health    map[string]storecache.Record[ha.NodeHealth]
-	unix      int64
+	storages   []pveconf.Storage
+	states     map[model.VMID]pveconf.HAState
+	config     map[model.VMID]ha.Resource
+	protected  map[model.VMID]ha.Protected
+	migrations map[model.VMID]ha.Intent
+	statuses   map[model.VMID]ha.StatusRecord
+	commands   map[model.VMID]ha.CommandRecord
+	policy     ha.Policy
+	rules      *rules.Set
+	mode       ha.Mode
+	live       map[string]storecache.Record[model.Live]
+	nodes      map[string]storecache.Record[model.Node]
+	requests   map[string]storecache.Record[ha.NodeRequest]
+	modes      map[string]storecache.Record[ha.NodeMode]
+	health     map[string]storecache.Record[ha.NodeHealth]
+	unix       int64
 }
 
 // ReadCluster reads the records. After an error, the caller must decide nothing: with a record missing, a guest could
@@ -54,7 +56,7 @@ func ReadCluster(s storecache.Snapshot, ruleCache *state.RuleCache) (ClusterReco
 	c.statuses, c.commands = state.StatusesIn(s, c.config), state.CommandsIn(s, c.config)
 	var err3, err4, err5, err6, err7, err8, err9 error
 	c.protected, err3 = state.ProtectedIn(s)
-	c.intents, err4 = state.IntentsIn(s)
+	c.migrations, err4 = state.IntentsIn(s)
 	c.live, err5 = storecache.List[model.Live](s, model.LivePrefix)
 	c.nodes, err6 = storecache.List[model.Node](s, model.NodePrefix)
 	c.requests, err7 = storecache.List[ha.NodeRequest](s, model.HARequestPrefix)
@@ -103,6 +105,10 @@ func sharedOn(all []pveconf.Storage, node string) []string {
 }
 
 // Guests describes a node's guests for core/ha; node "" means all nodes.
+//
+// A guest's essential disks are those without which it cannot start anywhere. If one is local, only a replica lets the
+// guest recover on another node. If only other volumes are local, such as a CD image, they are dispensable: they
+// prevent a migration, but a recovery leaves them behind.
 func Guests(s storecache.Snapshot, c ClusterRecords, node string) []ha.Guest {
 	if node != "" {
 		node += "/"
@@ -115,14 +121,16 @@ func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha
 	var out []ha.Guest
 	for _, f := range files {
 		disks := f.Config.Disks()
-		names, essential := state.VolumesOf(state.EssentialDisks(disks, c.storages), c.storages)
-		media, _ := state.VolumesOf(slices.DeleteFunc(disks, func(d pveconf.Disk) bool { return !state.IsCD(d) }), nil)
-		local := essential
-		if local == "" {
-			_, local = state.VolumesOf(state.RequiredDisks(state.DisksWithPending(f.Config), c.storages), c.storages)
+		storageNames, essentialLocalReason := state.VolumesOf(state.EssentialDisks(disks, c.storages), c.storages)
+		cdStorages, _ := state.VolumesOf(slices.DeleteFunc(disks, func(d pveconf.Disk) bool { return !state.IsCD(d) }),
+			nil)
+		localReason := essentialLocalReason
+		if localReason == "" {
+			_, localReason = state.VolumesOf(state.RequiredDisks(state.DisksWithPending(f.Config), c.storages),
+				c.storages)
 		}
 		noLiveReason := ""
-		if local != "" && !slices.ContainsFunc(jobs[f.ID], isSynchronous) {
+		if localReason != "" && !slices.ContainsFunc(jobs[f.ID], isSynchronous) {
 			noLiveReason = migration.NoLiveSnapshots(f.Config, c.storages)
 		}
 		if migration.TPMInSnapshots(f.Config) {
@@ -132,21 +140,22 @@ func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha
 		g := ha.Guest{
 			VMID: f.ID, Node: f.Node, Revision: f.Revision, MemoryMiB: f.Config.MemoryMiB(),
 			CPUs:     f.Config.Cores() * f.Config.Sockets(),
-			Storages: names, Local: local, Lock: f.Config.Lock(), RBD: onRBD, NoLive: noLiveReason,
+			Storages: storageNames, Local: localReason, Lock: f.Config.Lock(), RBD: onRBD, NoLive: noLiveReason,
 			Idle: f.Config.Template(), Kind: ha.KindOf(f.Kind()), Networks: state.NetworksOf(s, f.Config),
-			Media: media, Dispensable: local != "" && essential == "", Refusals: refusals(checks, f),
+			Media: cdStorages, Dispensable: localReason != "" && essentialLocalReason == "",
+			Refusals: refusals(checks, f),
 		}
 		if f.Kind() == model.CT {
 			g.CPUs = f.Config.Container().Cores // 0 means unlimited, also in placement
 		}
 		if why := f.Config.HostAccess(); why != "" {
-			g.Local, g.Dispensable, local = why, false, "" // replicas do not help a guest that accesses the host
+			g.Local, g.Dispensable, localReason = why, false, "" // replicas do not help a guest that accesses the host
 		}
 		_, managed := c.states[f.ID]
-		if managed && local != "" {
+		if managed && localReason != "" {
 			addReplicas(s, c, f.Config, jobs[f.ID], &g)
 		}
-		if local != "" && (managed || len(jobs[f.ID]) > 0) {
+		if localReason != "" && (managed || len(jobs[f.ID]) > 0) {
 			g.ReplicaNodes, g.NoReplica = replicaNodes(s, c, f, jobs[f.ID])
 		}
 		if g.Dispensable || g.Replicas != nil && len(g.Replicas.Usable) > 0 {
@@ -174,7 +183,8 @@ func refusals(checks map[string]ha.StartChecks, f state.Guest) (out map[string]p
 	return out
 }
 
-// addReplicas fills in the replicas of a guest's local disks.
+// addReplicas fills in the replicas of a guest's local disks. A scheduled job's replicas are usable if the writes that
+// a failover would lose (Lost) are within the job's limit (Bound).
 func addReplicas(
 	s storecache.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []pveconf.Replication, g *ha.Guest,
 ) {
@@ -184,20 +194,20 @@ func addReplicas(
 	}
 	var r ha.Replicas
 	all, _ := failover.ReplicasOf(s, g.VMID, g.Node, localDisks, time.Unix(c.unix, 0))
-	for _, w := range all {
+	for _, replicas := range all {
 		switch {
-		case w.Job.Synchronous && w.Lost == 0 && !w.Job.Disable:
-			r.Usable = append(r.Usable, *w.Replicas())
-		case w.Bound == 0 || w.Job.Disable:
-			if !w.Job.Synchronous {
-				g.NoFailover = noFailoverReason(w.Job)
+		case replicas.Job.Synchronous && replicas.Lost == 0 && !replicas.Job.Disable:
+			r.Usable = append(r.Usable, *replicas.Replicas())
+		case replicas.Bound == 0 || replicas.Job.Disable:
+			if !replicas.Job.Synchronous {
+				g.NoFailover = noFailoverReason(replicas.Job)
 			}
 			continue // the job allows no loss, or no longer updates the replica
-		case w.Lost <= w.Bound:
-			r.Usable = append(r.Usable, *w.Replicas())
+		case replicas.Lost <= replicas.Bound:
+			r.Usable = append(r.Usable, *replicas.Replicas())
 		default:
 			r.Why = fmt.Sprintf("the replicas on %s are %v behind, and the allowed data loss is %v",
-				w.Job.Target, w.Lost.Round(time.Second), w.Bound.Round(time.Second))
+				replicas.Job.Target, replicas.Lost.Round(time.Second), replicas.Bound.Round(time.Second))
 		}
 		g.Replicas = &r
 	}

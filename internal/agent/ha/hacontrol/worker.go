@@ -108,12 +108,12 @@ func (w *Worker) Run(ctx context.Context) {
 
 // updateLeave saves the worker's LeaveState after a step, for the graceful shutdown.
 func (w *Worker) updateLeave(state ha.Worker, now time.Duration, ev ha.Event) {
-	may, why := state.MayLeave(now)
+	allowed, why := state.MayLeave(now)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.leave.Allowed, w.leave.Why = may, why
+	w.leave.Allowed, w.leave.Why = allowed, why
 	if v, ok := ev.(ha.LocalView); ok {
-		w.leave.Revision, w.leave.Isolated = v.Revision, may && !(v.Quorate && v.LeaseValid)
+		w.leave.Revision, w.leave.Isolated = v.Revision, allowed && !(v.Quorate && v.LeaseValid)
 	}
 }
 
@@ -146,7 +146,7 @@ func (w *Worker) feedExits(state ha.Worker, now time.Duration, actions *[]ha.Act
 			var more []ha.Action
 			state, more = state.Step(now, gone)
 			for _, a := range more {
-				if _, wake := a.(ha.Wake); !wake { // the next step returns a new Wake action
+				if _, wake := a.(ha.Wake); !wake { // a Wake only sets the timer, and the next step returns a new one
 					*actions = append(*actions, a)
 				}
 			}
@@ -156,7 +156,8 @@ func (w *Worker) feedExits(state ha.Worker, now time.Duration, actions *[]ha.Act
 	}
 }
 
-// View returns the worker's current view. As with the manager, an unreadable record prevents all decisions.
+// View returns the worker's current view, the snapshot of the store and of local processes from which it decides. As
+// with the manager, an unreadable record prevents all decisions.
 func (w *Worker) View() ha.LocalView {
 	snap := w.Cache.Snapshot()
 	_, valid := w.Lease.Valid()
@@ -164,7 +165,7 @@ func (w *Worker) View() ha.LocalView {
 	v := ha.LocalView{
 		Revision: snap.Revision(), Quorate: err == nil && w.Quorate(), LeaseValid: valid,
 		Resources: c.states, Config: c.config,
-		Protected: c.protected, Intents: c.intents, Statuses: c.statuses, Commands: c.commands,
+		Protected: c.protected, Intents: c.migrations, Statuses: c.statuses, Commands: c.commands,
 		Fenced: map[string]uint64{}, Members: map[string]int64{}, Processes: map[model.VMID]ha.Process{},
 		Busy:   w.Locks.Blockers(),
 		Policy: c.policy, Mode: c.mode, Unix: c.unix, AwaitManager: ha.AwaitsManager(c.policy, c.rules),
@@ -190,7 +191,7 @@ func (w *Worker) View() ha.LocalView {
 		}
 		v.Processes[id] = hp
 	}
-	v.Guests = describe(snap, c, w.tracked.files(snap, w.Node, v))
+	v.Guests = describe(snap, c, w.tracked.configs(snap, w.Node, v))
 	return v
 }
 
@@ -217,7 +218,8 @@ func (w *Worker) Armed() bool {
 // LockStop is the holder of a guest's lock while the worker shuts it down.
 const LockStop = "HA: stop"
 
-// Do executes an action of the worker under the guest's lock.
+// Do executes an action of the worker under the guest's lock. A Handover moves a stopped guest to another node, and a
+// Migrate a running one. A Discard kills a process that must not exist on this node.
 func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	switch a := a.(type) {
 	case ha.SetStatus:
@@ -282,7 +284,7 @@ func (w *Worker) underSharedLock(id model.VMID, what string, f func() (int64, er
 }
 
 func (w *Worker) doRegisterGuest(ctx context.Context, a ha.RegisterGuest) (int64, error) {
-	term := w.Protector.Term()
+	leaseState := w.Protector.Term()
 	f, err := w.Files.Readable(a.VMID)
 	if err != nil {
 		return 0, err
@@ -292,7 +294,7 @@ func (w *Worker) doRegisterGuest(ctx context.Context, a ha.RegisterGuest) (int64
 		if err != nil {
 			return 0, err
 		}
-		if err := w.Protector.Protect(ctx, a.VMID, f.Config, set, term); err != nil {
+		if err := w.Protector.Protect(ctx, a.VMID, f.Config, set, leaseState); err != nil {
 			return 0, err
 		}
 	}
@@ -392,7 +394,8 @@ func (w *Worker) doReset(ctx context.Context, a ha.Reset) error {
 	return nil
 }
 
-// doHandover assigns a guest that has no process or cgroup here to another node, in one transaction.
+// doHandover executes a handover: it assigns a stopped guest, which has no process or cgroup here, to another node in
+// one transaction.
 func (w *Worker) doHandover(ctx context.Context, a ha.Handover) (int64, error) {
 	if err := w.Processes.CheckAbsent(a.VMID); err != nil {
 		return 0, err
@@ -445,7 +448,7 @@ func (w *Worker) doDiscard(ctx context.Context, a ha.Discard) error {
 	if p == nil {
 		return nil
 	}
-	intent, err := storecache.Read[model.Intent](ctx, w.Store, model.IntentPrefix+a.VMID.String())
+	migrationRecord, err := storecache.Read[model.Intent](ctx, w.Store, model.IntentPrefix+a.VMID.String())
 	if err != nil {
 		return err
 	}
@@ -453,11 +456,11 @@ func (w *Worker) doDiscard(ctx context.Context, a ha.Discard) error {
 	if err != nil {
 		return err
 	}
-	mine := file.ModRevision != 0
-	if intent.Revision != 0 || mine && !(a.Incoming && p.Incoming.Load()) {
+	ownedHere := file.ModRevision != 0
+	if migrationRecord.Revision != 0 || ownedHere && !(a.Incoming && p.Incoming.Load()) {
 		return store.ErrConflict
 	}
-	if !mine {
+	if !ownedHere {
 		w.checkStray(ctx, a.VMID, p)
 	}
 	if err := p.Kill(ctx); err != nil {
@@ -499,8 +502,8 @@ func (w *Worker) checkStray(ctx context.Context, id model.VMID, p *guest.Process
 func (w *Worker) protectedHere(ctx context.Context, id model.VMID) bool {
 	ctx, cancel := context.WithTimeout(ctx, strayTimeout)
 	defer cancel()
-	held, err := storecache.Read[model.Protected](ctx, w.Store, model.ProtectedPrefix+id.String())
-	return err == nil && held.Value.Node == w.Node
+	protection, err := storecache.Read[model.Protected](ctx, w.Store, model.ProtectedPrefix+id.String())
+	return err == nil && protection.Value.Node == w.Node
 }
 
 // SetOthersStopped tells the worker whether only HA resources still run on this node while it shuts down.

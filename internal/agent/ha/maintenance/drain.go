@@ -118,28 +118,28 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	begun := map[model.VMID]*guest.Process{}
+	attempted := map[model.VMID]*guest.Process{}
 	var remaining, down map[model.VMID]string
-	changes := map[model.VMID]int{}
-	sent := make(chan struct{}, 1)
-	for lastProgress := time.Now(); ctx.Err() == nil; wait.SleepOrWake(ctx, drainPollInterval, sent) {
+	reasonChanges := map[model.VMID]int{}
+	migrationEnded := make(chan struct{}, 1)
+	for lastProgress := time.Now(); ctx.Err() == nil; wait.SleepOrWake(ctx, drainPollInterval, migrationEnded) {
 		managed, err := e.Managed()
 		for id, p := range e.Processes.List() {
-			if err != nil || managed(id) || begun[id] == p || p.Incoming.Load() {
+			if err != nil || managed(id) || attempted[id] == p || p.Incoming.Load() {
 				continue
 			}
-			if begun[id] != nil && e.Assessment().IsContainer(id) &&
+			if attempted[id] != nil && e.Assessment().IsContainer(id) &&
 				(results.stayReason(id) != "" || slices.Contains(results.inTransit(), id)) {
 				// a failed migration has restarted the container here, and another attempt would do the same
-				begun[id] = p
+				attempted[id] = p
 				continue
 			}
-			begun[id] = p
+			attempted[id] = p
 			results.begin(id)
 			wg.Go(func() {
 				results.record(id, e.migrateGuest(ctx, id, t))
 				select {
-				case sent <- struct{}{}:
+				case migrationEnded <- struct{}{}:
 				default: // a poll is already due
 				}
 			})
@@ -150,8 +150,8 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 		progress := len(nowRemaining) != len(remaining)
 		for id, why := range nowRemaining {
 			if before, known := remaining[id]; !known || why != before {
-				changes[id]++
-				progress = progress || changes[id] <= maxChanges
+				reasonChanges[id]++
+				progress = progress || reasonChanges[id] <= maxChanges
 			}
 		}
 		if progress || !slices.Equal(slices.Sorted(maps.Keys(nowDown)), slices.Sorted(maps.Keys(down))) {
@@ -185,8 +185,8 @@ func (e *Drain) stalled(remaining map[model.VMID]string, unchanged time.Duration
 	return unchanged > timeout
 }
 
-// remainingGuests maps the guests that run here, or that HA is relocating, to the reason why they stay, or to "" if
-// they are leaving.
+// remainingGuests maps the guests that run here, or that HA is relocating (stopping here to start them elsewhere), to
+// the reason why they stay, or to "" if they are leaving.
 func (e *Drain) remainingGuests(
 	assessment ha.Assessment, managed func(model.VMID) bool, s *outcomes,
 ) map[model.VMID]string {

@@ -21,8 +21,8 @@ type outcomes struct {
 	// stayReasons says why a guest could not leave, and stopped why one is down after a migration that the drain
 	// started.
 	stayReasons, stopped map[model.VMID]string
-	// sending are the guests that the drain is migrating.
-	sending map[model.VMID]bool
+	// migrating are the guests that the drain is migrating.
+	migrating map[model.VMID]bool
 	// earlierFailures has, for each HA-managed guest that the drain tracks, the number of HA migrations that had failed
 	// before the drain.
 	earlierFailures map[model.VMID]int
@@ -31,7 +31,7 @@ type outcomes struct {
 func newOutcomes(node string) *outcomes {
 	return &outcomes{
 		node: node, stayReasons: map[model.VMID]string{}, stopped: map[model.VMID]string{},
-		sending: map[model.VMID]bool{}, earlierFailures: map[model.VMID]int{},
+		migrating: map[model.VMID]bool{}, earlierFailures: map[model.VMID]int{},
 	}
 }
 
@@ -40,19 +40,19 @@ var errLeftStopped = errors.New("is stopped after a failed migration")
 func (s *outcomes) begin(id model.VMID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.sending[id] = true
+	s.migrating[id] = true
 }
 
 func (s *outcomes) inTransit() []model.VMID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Collect(maps.Keys(s.sending))
+	return slices.Collect(maps.Keys(s.migrating))
 }
 
 func (s *outcomes) record(id model.VMID, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.sending, id)
+	delete(s.migrating, id)
 	if err != nil {
 		s.stayReasons[id] = err.Error()
 	}

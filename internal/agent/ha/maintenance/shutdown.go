@@ -179,8 +179,8 @@ func (e *Shutdown) beginTask(ctx context.Context, n shutdownRecord) error {
 	return nil
 }
 
-// run is the shutdown task. It is abandoned when the membership or the agent ends, because no worker is left to allow
-// the node to leave.
+// run is the shutdown task. It is abandoned when the node leaves the cluster or the agent (the per-node daemon) exits,
+// because the HA worker, which must allow the shutdown to proceed, then stops too.
 func (e *Shutdown) run(ctx context.Context, kind ha.ShutdownKind, t *task.Task) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -340,7 +340,7 @@ func everyGuest() func(model.VMID) bool { return func(model.VMID) bool { return 
 func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, newFilter func() func(model.VMID) bool) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	begun := map[model.VMID]bool{}
+	stopping := map[model.VMID]bool{}
 	for ctx.Err() == nil {
 		selected := newFilter()
 		for id := range e.Locks.Holders() { // a backup may have started since cancelDiskCopies
@@ -348,14 +348,14 @@ func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, newFilter func() f
 		}
 		next := e.nextToStop(selected)
 		for id, p := range next {
-			if begun[id] {
+			if stopping[id] {
 				continue
 			}
 			unlock, err := e.Locks.TryLock(id, "node shutdown")
 			if err != nil {
 				continue // retry when the other operation has finished
 			}
-			begun[id] = true
+			stopping[id] = true
 			t.Logf("stopping guest %s", id)
 			wg.Go(func() {
 				defer unlock()

@@ -120,14 +120,14 @@ func (r *StartChecker) Round(ctx context.Context, now time.Time) error {
 		r.searchImages(ctx, set)
 		r.imagesSearchedAt = now
 	}
-	var changed, refused, passed []*candidate
+	var changed, failed, passed []*candidate
 	for _, c := range r.guests {
 		switch age := now.Sub(c.checkedAt); {
 		case c.replica == nil && len(c.local) > 0: // no replica here, which placement already knows
 		case c.checkedAt.IsZero():
 			changed = append(changed, c)
 		case c.result.Error != "" && age >= roundInterval:
-			refused = append(refused, c)
+			failed = append(failed, c)
 		case age >= repeatAfter:
 			passed = append(passed, c)
 		}
@@ -136,13 +136,13 @@ func (r *StartChecker) Round(ctx context.Context, now time.Time) error {
 	for _, c := range changed {
 		r.check(ctx, c, set, now, timedOut)
 	}
-	for _, due := range [][]*candidate{refused, passed} {
+	for _, due := range [][]*candidate{failed, passed} {
 		slices.SortFunc(due, func(a, b *candidate) int { return a.checkedAt.Compare(b.checkedAt) })
-		differs := false // if one result changes, the cause may affect the other guests too
-		for began := time.Now(); len(due) > 0 && (differs || time.Since(began) < roundBudget); due = due[1:] {
+		resultChanged := false // if one result changes, the cause may affect the other guests too
+		for began := time.Now(); len(due) > 0 && (resultChanged || time.Since(began) < roundBudget); due = due[1:] {
 			passed := due[0].result.Error == ""
 			r.check(ctx, due[0], set, now, timedOut)
-			differs = differs || passed != (due[0].result.Error == "")
+			resultChanged = resultChanged || passed != (due[0].result.Error == "")
 		}
 	}
 	if ctx.Err() != nil { // the results would only be cancellation errors
@@ -172,9 +172,9 @@ func (r *StartChecker) updateCandidates(snap storecache.Snapshot, set storages.S
 		if c == nil || inputs != r.inputs || c.Revision != g.Revision && !bytes.Equal(c.Raw, g.Raw) {
 			c = newCandidate(g, set)
 		}
-		had := c.replica != nil
+		hadReplica := c.replica != nil
 		if c.Guest = g; len(c.local) > 0 {
-			if c.replica = r.replicaOf(snap, c, now); had != (c.replica != nil) {
+			if c.replica = r.replicaOf(snap, c, now); hadReplica != (c.replica != nil) {
 				c.checkedAt, c.result = time.Time{}, ha.StartCheck{}
 			}
 		}

@@ -80,11 +80,11 @@ func (s *Service) refresh(ctx context.Context) (int64, error) {
 	}
 	timeout, poll := time.After(refreshTimeout), time.Tick(time.Second) // no event signals that a node went offline
 	for {
-		behind := false
+		awaitingNode := false
 		for node, r := range state.StartChecksIn(s.Cache.Snapshot()) {
-			behind = behind || r.Request < request.ModRevision && s.online(node)
+			awaitingNode = awaitingNode || r.Request < request.ModRevision && s.online(node)
 		}
-		if !behind {
+		if !awaitingNode {
 			return request.ModRevision, nil
 		}
 		select {
@@ -158,14 +158,17 @@ func (s *Service) Forecast(view ha.View, nodes ...string) []ha.Forecast {
 	return ha.ForecastFailure(s.Node, s.Params, view, nodes)
 }
 
-// verdictFunc returns the function that turns the forecast for a failure of a guest's node into its verdict.
+// verdictFunc returns the function that turns the forecast for a failure of a guest's node into its verdict. The
+// forecast's Wanted means that the guest should be running, and To is the node that would recover it. The status's Hold
+// is why HA is not starting it. In the verdict, Left lists the volumes that earlier recoveries left behind on failed
+// nodes, and Without what the next recovery would omit.
 func (s *Service) verdictFunc(view ha.View) func(ha.Forecast) api.HAProtection {
 	snap := s.Cache.Snapshot()
-	checks, quorate := state.StartChecksIn(snap), map[string]bool{}
+	checks, quorateWithout := state.StartChecksIn(snap), map[string]bool{}
 	// cannot fail: the view has quorum, so the file is readable
 	all, _ := state.Effective(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	for _, m := range view.Members {
-		quorate[m.Name] = s.SpareVotes(m.Name) >= 0
+		quorateWithout[m.Name] = s.SpareVotes(m.Name) >= 0
 	}
 	return func(f ha.Forecast) api.HAProtection {
 		g, st := f.Guest, view.Statuses[f.Guest.VMID]
@@ -173,7 +176,7 @@ func (s *Service) verdictFunc(view ha.View) func(ha.Forecast) api.HAProtection {
 			SID: g.SID(), VMID: g.VMID, Node: g.Node, Verdict: api.HAUnprotected, Reason: f.Reason,
 			Left: leftBehind(snap, g.VMID),
 		}
-		switch waits := st.State == ha.StatusRecovery || st.State == ha.StatusFence; {
+		switch awaitsRecovery := st.State == ha.StatusRecovery || st.State == ha.StatusFence; {
 		case view.Resources[g.VMID] == "":
 			p.Verdict, p.Reason = api.HAInactive, "its requested state is ignored"
 		case !f.Wanted:
@@ -182,7 +185,7 @@ func (s *Service) verdictFunc(view ha.View) func(ha.Forecast) api.HAProtection {
 			p.Verdict = api.HADown
 		case !s.online(g.Node) && f.To != "":
 			p.Verdict, p.Reason = api.HADown, g.Node+" is offline; HA is recovering the guest on "+f.To
-			if waits && st.Node == g.Node {
+			if awaitsRecovery && st.Node == g.Node {
 				p.Reason += " (" + st.Reason + ")"
 			}
 		case !s.online(g.Node):
@@ -190,7 +193,7 @@ func (s *Service) verdictFunc(view ha.View) func(ha.Forecast) api.HAProtection {
 		case st.State != ha.StatusStarted && st.Node == g.Node && (st.Hold != "" || st.Failures > 0):
 			p.Verdict, p.Reason = api.HADown, cmp.Or(st.Hold, st.Reason)
 		case f.To == "":
-		case !quorate[g.Node]:
+		case !quorateWithout[g.Node]:
 			p.Reason = noQuorumReason(g.Node)
 		default:
 			p.Verdict, p.To, p.Reason = api.HAProtected, f.To, ""

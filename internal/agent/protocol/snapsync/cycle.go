@@ -128,10 +128,10 @@ func (c Cycle) resumeInterrupted(ctx context.Context) (remote map[string]storage
 	if err != nil {
 		return nil, err
 	}
-	finished := false
+	resumedAny := false
 	for _, v := range c.Volumes {
-		part := remote[v].ResumeToken
-		if part == "" {
+		token := remote[v].ResumeToken
+		if token == "" {
 			continue
 		}
 		s, err := c.Local.Storage(v)
@@ -153,7 +153,7 @@ func (c Cycle) resumeInterrupted(ctx context.Context) (remote map[string]storage
 		c.Logf("%s: resuming interrupted transfer", v)
 		storage.Phase(ctx, model.PhaseReplicate)
 		err = c.Remote.Receive(ctx, c.Guest, v, t, func(w io.Writer) error {
-			return r.SendRest(ctx, v, part, c.meteredWriter(ctx, w, 0))
+			return r.SendRest(ctx, v, token, c.meteredWriter(ctx, w, 0))
 		})
 		if errors.Is(err, storage.ErrNotFound) {
 			c.Logf("%s: the snapshot of the interrupted transfer no longer exists, restarting the transfer: %v", v, err)
@@ -162,9 +162,9 @@ func (c Cycle) resumeInterrupted(ctx context.Context) (remote map[string]storage
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", v, err)
 		}
-		finished = true
+		resumedAny = true
 	}
-	if !finished {
+	if !resumedAny {
 		return remote, nil
 	}
 	return c.Remote.Lineages(ctx, c.Guest, c.Volumes)

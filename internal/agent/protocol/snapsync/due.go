@@ -16,9 +16,10 @@ const (
 	frequentMaxBackoff = time.Minute
 )
 
-// Next returns when a job runs next, or zero for never. A new job is due at once. So is one whose guest has changed
-// nodes, because the previous owner's replicas cannot be used for a failover, and one whose last run is in the future,
-// because the clock was wrong. A failed job is retried with a backoff, and any other follows its schedule.
+// Next returns when a job runs next, or zero for never. s.Try is when its last run began. A new job is due at once. So
+// is one whose guest has changed nodes, because the previous owner's replicas cannot be used for a failover, and one
+// whose last run is in the future, because the clock was wrong. A failed job is retried with a backoff, and any other
+// follows its schedule.
 func Next(job pveconf.Replication, s model.ReplicationState, node string, now time.Time) time.Time {
 	last := time.Unix(s.Try, 0)
 	switch {

@@ -76,20 +76,23 @@ func ReplicaSetOf(job pveconf.Replication, s model.ReplicationState, live model.
 const renewalSlack = 1500 * time.Millisecond
 
 // lossInterval returns the time from the last sync to the last lease renewal of the guest's node, by that node's boot
-// clock. If the node has rebooted since the sync, the time until its agent (the per-node daemon) started is taken from
-// the wall clock. The result is at least the time for which that agent ran, even if a wall clock was wrong. A record
-// without OnlineSeq counts from the boot instead, which overstates the loss.
+// clock. s.Clock and live.Seq are those two times. live.Online and live.OnlineSeq are when its agent (the per-node
+// daemon) came online, by the wall clock and the boot clock.
+//
+// If the node has rebooted since the sync, the time until the agent started is taken from the wall clock. The result is
+// at least the time for which that agent ran, even if a wall clock was wrong. A record without OnlineSeq counts from
+// the boot instead, which overstates the loss.
 func lossInterval(s model.ReplicationState, live model.Live, now time.Time) time.Duration {
 	if s.BootID != "" && s.BootID == live.BootID {
 		//nolint:gosec // microseconds since a boot
 		return time.Duration(int64(live.Seq)-int64(s.Clock)) * time.Microsecond
 	}
-	ran := time.Duration(live.Seq-min(live.OnlineSeq, live.Seq)) * time.Microsecond //nolint:gosec // as above
-	last := time.Unix(live.Online+1, 0).Add(ran)                                    // Online is rounded down
-	if last.After(now) {
-		last = now
+	agentUptime := time.Duration(live.Seq-min(live.OnlineSeq, live.Seq)) * time.Microsecond //nolint:gosec // as above
+	lastRenewal := time.Unix(live.Online+1, 0).Add(agentUptime)                             // Online is rounded down
+	if lastRenewal.After(now) {
+		lastRenewal = now
 	}
-	return max(ran, last.Sub(time.Unix(s.Sync, 0)))
+	return max(agentUptime, lastRenewal.Sub(time.Unix(s.Sync, 0)))
 }
 
 // SnapshotTime returns when a job's snapshot was taken, or zero for any other snapshot.
@@ -211,7 +214,7 @@ func (k Receiver) SetAside(
 		}
 		logf("kept %s as %s: %s", v, disk.Volume, describeLoss(disk))
 		kept = append(kept, disk)
-		if _, seeded := s.(storage.Stager); seeded {
+		if _, seededLater := s.(storage.Stager); seededLater {
 			continue
 		}
 		if err := recreateReplica(ctx, s, v, disk.Volume, f.Snapshot); err != nil {
@@ -332,8 +335,8 @@ func pipe(from func(io.Writer) error, to func(io.Reader) error) error {
 	}()
 	err := to(r)
 	_ = r.CloseWithError(errors.Join(err, io.ErrClosedPipe)) // unblocks from if to has stopped reading
-	if own := <-sent; own != nil && !errors.Is(own, io.ErrClosedPipe) {
-		return own
+	if sendErr := <-sent; sendErr != nil && !errors.Is(sendErr, io.ErrClosedPipe) {
+		return sendErr
 	}
 	return err
 }

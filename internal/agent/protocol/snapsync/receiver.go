@@ -26,7 +26,8 @@ func (k Retention) has(volume string) bool {
 	return slices.ContainsFunc(k.Volumes, func(v string) bool { return pveconf.SameVolume(v, volume) })
 }
 
-// Receiver manages the replicas on a target's storages. A volume's lineage is the list of its snapshots.
+// Receiver manages the replicas on a target's storages. A volume's lineage is the list of its snapshots, and a mark is
+// the name and ID of one of them. A job snapshot is one that a replication job took, not the user.
 type Receiver struct {
 	// Storages returns this node's storages that can hold replicas, by name.
 	Storages func() (map[string]Storage, error)
@@ -65,7 +66,8 @@ func (k Receiver) Lineages(ctx context.Context, volumes []string) (map[string]st
 	return out, nil
 }
 
-// LineagesWithPartials is like Lineages, but also reports the partial transfers of interrupted streams.
+// LineagesWithPartials is like Lineages, but also reports the partial transfers of interrupted streams: as a resume
+// token (storage.Resumer), or as the segments received so far (storage.Stager).
 func (k Receiver) LineagesWithPartials(ctx context.Context, volumes []string) (map[string]storage.Lineage, error) {
 	out, err := k.Lineages(ctx, volumes)
 	if err != nil {
@@ -89,12 +91,12 @@ func (k Receiver) LineagesWithPartials(ctx context.Context, volumes []string) (m
 		if !ok {
 			continue
 		}
-		parts, err := r.ResumeTokens(ctx)
+		tokens, err := r.ResumeTokens(ctx)
 		if err != nil {
 			return nil, err
 		}
-		if part := partOf(parts, v); part != "" && (l.Replica || !exists) {
-			l.Replica, l.ResumeToken = true, part
+		if token := resumeTokenOf(tokens, v); token != "" && (l.Replica || !exists) {
+			l.Replica, l.ResumeToken = true, token
 			out[v] = l
 		}
 	}
@@ -114,11 +116,11 @@ func (k Receiver) Digests(ctx context.Context, volume, base string, ranges []sto
 	return stager.Digests(ctx, volume, base, ranges)
 }
 
-// partOf returns the partial transfer of a volume under any of its names, or "".
-func partOf(parts map[string]string, volume string) string {
-	for v, part := range parts {
+// resumeTokenOf returns the resume token of a volume's partial transfer, under any of the volume's names, or "".
+func resumeTokenOf(tokens map[string]string, volume string) string {
+	for v, token := range tokens {
 		if pveconf.SameVolume(v, volume) {
-			return part
+			return token
 		}
 	}
 	return ""
@@ -190,7 +192,7 @@ func (k Receiver) Prune(ctx context.Context, id model.VMID, keep Retention) erro
 			}
 		}
 		if r, ok := s.(storage.Resumer); ok {
-			errs = append(errs, pruneParts(ctx, r, id, keep))
+			errs = append(errs, prunePartialTransfers(ctx, r, id, keep))
 		}
 		if stager, ok := s.(storage.Stager); ok {
 			errs = append(errs, stager.DropPartials(ctx, id, keep.has))
@@ -199,12 +201,12 @@ func (k Receiver) Prune(ctx context.Context, id model.VMID, keep Retention) erro
 	return errors.Join(errs...)
 }
 
-func pruneParts(ctx context.Context, r storage.Resumer, id model.VMID, keep Retention) error {
-	parts, err := r.ResumeTokens(ctx)
+func prunePartialTransfers(ctx context.Context, r storage.Resumer, id model.VMID, keep Retention) error {
+	tokens, err := r.ResumeTokens(ctx)
 	errs := []error{err}
-	for v := range parts {
+	for v := range tokens {
 		store, _, _ := strings.Cut(v, ":")
-		if _, of, err := storage.SplitBlock(store, v); err == nil && of == id && !keep.has(v) {
+		if _, owner, err := storage.SplitBlock(store, v); err == nil && owner == id && !keep.has(v) {
 			errs = append(errs, r.Forget(ctx, v))
 		}
 	}

@@ -14,7 +14,8 @@ import (
 
 // pruneLeftBehind prunes the store's records of configuration lines that HA recoveries have dropped from guests,
 // because their volumes stayed on the failed node. It removes each line that this node knows to be obsolete: its guest
-// has the volume again or no longer exists, or the volume was deleted.
+// has the volume again or no longer exists, or the volume was deleted. Unlike the leftovers of a migration, these
+// left-behind volumes are never deleted automatically.
 func (l *Leftovers) pruneLeftBehind(ctx context.Context) {
 	snap := l.Storages.Cache.Snapshot()
 	set, err := l.Storages.In(snap)
@@ -25,6 +26,7 @@ func (l *Leftovers) pruneLeftBehind(ctx context.Context) {
 	for kv := range snap.All(model.LeftBehindPrefix) {
 		number, _, _ := strings.Cut(strings.TrimPrefix(kv.Key, model.LeftBehindPrefix), "/")
 		id, err := model.ParseVMID(number)
+		// An orphaned guest, whose node was removed, has no owner until it is restored onto another node.
 		if _, orphaned := snap.Get(model.OrphanKey(id)); err != nil || orphaned || seen[id] {
 			continue
 		}
@@ -32,14 +34,15 @@ func (l *Leftovers) pruneLeftBehind(ctx context.Context) {
 		g, exists := state.OwnerIn(snap, id)
 		lines := state.LeftLines(snap, id)
 		obsolete := slices.DeleteFunc(lines, func(line state.LeftLine) bool {
-			switch here := g.Node == l.Node; {
-			case !exists, here && line.AttachedIn(g.Config, g.Node, set.All):
+			// true drops the line from the obsolete ones, so that it stays recorded.
+			switch ownedHere := g.Node == l.Node; {
+			case !exists, ownedHere && line.AttachedIn(g.Config, g.Node, set.All):
 				return false
 			case line.IsCD(): // a missing image may be the very reason for the record
 				return true
 			default:
-				mine := line.Node == l.Node || here && line.IsOn(l.Node, set.All)
-				return !mine || !volumes.isMissing(ctx, line.Volume())
+				visibleHere := line.Node == l.Node || ownedHere && line.IsOn(l.Node, set.All)
+				return !visibleHere || !volumes.isMissing(ctx, line.Volume())
 			}
 		})
 		if len(obsolete) > 0 || len(lines) == 0 { // an empty record is deleted too
@@ -64,8 +67,8 @@ func (s volumeListCache) isMissing(ctx context.Context, volume string) bool {
 	if all == nil || slices.ContainsFunc(all, func(v storage.Volume) bool { return pveconf.SameVolume(v.ID, volume) }) {
 		return false
 	}
-	held, err := s.set.Holds(ctx, volume) // a list has only the content types that the storage allows now
-	return err == nil && !held
+	present, err := s.set.Holds(ctx, volume) // a list has only the content types that the storage allows now
+	return err == nil && !present
 }
 
 func (s volumeListCache) list(ctx context.Context, name string) []storage.Volume {

@@ -39,8 +39,11 @@ type LeftoversDeps struct {
 //
 // Both apply one rule, whichever process failed: a recorded volume is kept if this node owns the guest and its
 // configuration names the volume. Otherwise nothing can use it any more, so it is deleted, or becomes a replica again
-// if it was recorded with a snapshot (see leftoverEntry). Volumes that the guest left behind in a failover are kept.
-// Nothing is decided while a migration record exists.
+// if it was recorded with a snapshot (see leftoverEntry). Nothing is decided while a migration record (model.Intent)
+// exists in the store.
+//
+// Such a recorded volume is a leftover. A left-behind volume is something else: it stayed on a failed node when HA
+// recovered its guest elsewhere, so it has the only copy of its data and is always kept (see pruneLeftBehind).
 //
 // The entries are kept in one file for each guest, which survives a reboot.
 type Leftovers struct {
@@ -49,9 +52,9 @@ type Leftovers struct {
 	mu sync.Mutex // held while a file of entries is read and written
 	// guests has a lock for each guest, which is read-locked while a volume is received, and locked by clear.
 	guests map[model.VMID]*sync.RWMutex
-	// final maps "VOLUME@SNAPSHOT" to the mark (snapshot name and ID) that identifies the volume's content at the
+	// finalMarks maps "VOLUME@SNAPSHOT" to the mark (snapshot name and ID) that identifies the volume's content at the
 	// switchover. It is not persistent, because the volume may lose its last writes in a crash.
-	final map[string]storage.Mark
+	finalMarks map[string]storage.Mark
 	// migrating has the guests for which this run of the agent (the per-node daemon) has added entries and whose
 	// migration it has not yet seen end. The modification time of a guest's file of entries is when that was last true.
 	// A volume that was written later may hold a user's data, and is kept.
@@ -63,7 +66,7 @@ var errReceiving = model.Errorf(storage.ErrInUse, "a volume of the guest is stil
 // NewLeftovers returns a new [Leftovers]. It starts nothing.
 func NewLeftovers(d LeftoversDeps) *Leftovers {
 	return &Leftovers{
-		LeftoversDeps: d, guests: map[model.VMID]*sync.RWMutex{}, final: map[string]storage.Mark{},
+		LeftoversDeps: d, guests: map[model.VMID]*sync.RWMutex{}, finalMarks: map[string]storage.Mark{},
 		migrating: map[model.VMID]bool{},
 	}
 }
@@ -90,7 +93,7 @@ func (l *Leftovers) beginReceive(id model.VMID) (done func()) {
 func (l *Leftovers) setFinalMark(entry string, at storage.Mark) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.final[entry] = at
+	l.finalMarks[entry] = at
 }
 
 // remove deletes an entry.
@@ -98,7 +101,7 @@ func (l *Leftovers) remove(id model.VMID, entry string) error {
 	defer l.preserveModTime(id)()
 	return l.edit(id, func(all []string) []string {
 		volume, snapshot := splitEntry(entry)
-		delete(l.final, volume+"@"+snapshot)
+		delete(l.finalMarks, volume+"@"+snapshot)
 		return slices.DeleteFunc(all, func(v string) bool { return v == entry })
 	})
 }
@@ -185,7 +188,8 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 	for _, entry := range all {
 		volume, _ := splitEntry(entry)
 		// The guest did not migrate with this volume, but failed over without it when this node was lost. The volume
-		// has writes that exist nowhere else, and package failover keeps it.
+		// has writes that exist nowhere else, and package failover keeps it. It is either a replicated disk that has
+		// not yet been saved under a new name (Settled), or was dropped from the configuration (Left, leftBehind).
 		hasUniqueWrites := conf == nil && (!failover.Value.Settled && slices.Contains(failover.Value.Volumes, volume) ||
 			isLeftBehind(failover.Value.Left, volume) || isLeftBehind(leftBehind.Value, volume))
 		if hasUniqueWrites {
@@ -211,7 +215,8 @@ func isLeftBehind(lines map[string]string, volume string) bool {
 }
 
 // cleanVolume deletes the volume of an entry or turns it back into a replica, unless conf or another guest's
-// configuration names it. conf is the guest's configuration on this node, or nil.
+// configuration names it. conf is the guest's configuration on this node, or nil. In place of a snapshot,
+// an entry may have a tag that says what kind of leftover it is.
 func (l *Leftovers) cleanVolume(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, entry string, logf func(string, ...any),
 ) error {
@@ -249,7 +254,7 @@ func (l *Leftovers) cleanVolume(
 	if replaced, err := l.isReplaced(ctx, id, drv, entry, snapshot); err != nil {
 		return err
 	} else if replaced {
-		if own, err := isNonReplica(ctx, drv, volume); !own { // a replica needs no warning
+		if nonReplica, err := isNonReplica(ctx, drv, volume); !nonReplica { // a replica needs no warning
 			return err
 		}
 		logf("WARN: keeping volume %s, because it may be another one of the same name or have other data; "+
@@ -288,7 +293,7 @@ func (l *Leftovers) keepAsReplica(
 ) error {
 	volume, snapshot := splitEntry(entry)
 	l.mu.Lock()
-	at, known := l.final[volume+"@"+snapshot]
+	at, known := l.finalMarks[volume+"@"+snapshot]
 	l.mu.Unlock()
 	if r, ok := drv.(retirer); ok && known {
 		err := r.Retire(ctx, volume, at)
@@ -318,8 +323,8 @@ func (l *Leftovers) forgetReattached(ctx context.Context, id model.VMID, disks [
 		txn.If = append(txn.If, store.Cond{Key: key, Revision: failover.Revision})
 		txn.Then = append(txn.Then, store.Put(key, state.MustJSON(failover.Value)))
 	}
-	leaves := func(line state.LeftLine) bool { return line.Node == l.Node && migrating(line.Value) }
-	if err := state.DropLeft(ctx, l.Store, &txn, id, leaves); err != nil {
+	reattached := func(line state.LeftLine) bool { return line.Node == l.Node && migrating(line.Value) }
+	if err := state.DropLeft(ctx, l.Store, &txn, id, reattached); err != nil {
 		return err
 	}
 	if len(txn.Then) > 0 {

@@ -19,12 +19,26 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
+// These tests involve two kinds of records, with opposite purposes:
+//
+//   - A leftover is a volume that a migration may make redundant, such as the source's copy of a disk. The node lists
+//     it as an entry in a local file, and Leftovers.Clear deletes the volume unless it is still needed.
+//   - A left-behind volume stayed on a failed node when HA recovered its guest elsewhere. It has the only copy of its
+//     data, so it must be kept. The store (the cluster's etcd) lists it under LeftBehindKey, or in the field "left" of
+//     the record under FailoverKey.
+//
+// In a failover record, "to" is the guest's new node and "volumes" are its replicated disks. "settled" means that the
+// failed node has returned and saved its copies of those disks under new names, so the old names need no protection.
+//
+// The node under test is n1, and "own" is a local storage.
+
 func TestLeftoverIsKeptWhileItsGuestIsHereAndNamesIt(t *testing.T) {
 	const volume = "own:100/vm-100-disk-0.raw"
-	onN1, onN2, intent := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100), model.IntentPrefix+"100"
+	onN1, onN2 := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100)
+	migrationKey := model.IntentPrefix + "100" // exists while the guest is migrating
 	for name, c := range map[string]struct {
-		store       map[string]string
-		stays, open bool // whether the volume and its entry remain
+		store                 map[string]string
+		wantVolume, wantEntry bool // whether the volume and its leftover entry remain after Clear
 	}{
 		"the guest migrated here, or stayed": {
 			map[string]string{onN1: "virtio0: " + volume + "\n"}, true, false,
@@ -47,7 +61,7 @@ func TestLeftoverIsKeptWhileItsGuestIsHereAndNamesIt(t *testing.T) {
 				onN2: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"]}`,
 			}, true, false,
 		},
-		"the guest failed over long ago": {
+		"the guest failed over, and its old disks were saved under new names": {
 			map[string]string{
 				onN2:                         "memory: 32\n",
 				model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"],"settled":true}`,
@@ -66,7 +80,8 @@ func TestLeftoverIsKeptWhileItsGuestIsHereAndNamesIt(t *testing.T) {
 			true, false,
 		},
 		"the guest is migrating": {
-			map[string]string{onN2: "memory: 32\n", intent: `{"vmid":100,"source":"n2","target":"n1"}`}, true, true,
+			map[string]string{onN2: "memory: 32\n", migrationKey: `{"vmid":100,"source":"n2","target":"n1"}`},
+			true, true,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -80,10 +95,10 @@ func TestLeftoverIsKeptWhileItsGuestIsHereAndNamesIt(t *testing.T) {
 			l := n.Member.Leftovers
 			testutil.Must(t, l.Add(100, volume))
 			testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
-			if _, err := os.Stat(file); (err == nil) != c.stays {
-				t.Errorf("the volume: %v", err)
+			if _, err := os.Stat(file); (err == nil) != c.wantVolume {
+				t.Errorf("stat of the volume: %v; want it to exist: %t", err, c.wantVolume)
 			}
-			if all, err := l.Volumes(100); err != nil || (len(all) > 0) != c.open {
+			if all, err := l.Volumes(100); err != nil || (len(all) > 0) != c.wantEntry {
 				t.Errorf("the entries are %q, %v", all, err)
 			}
 		})
@@ -105,7 +120,7 @@ func TestDiskChangeBeforeTheLockFailsTheMigration(t *testing.T) {
 	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\n\n[one]\nvirtio0: own:100/vm-100-disk-0.raw\nsnaptime: 1\n")
 	now, err := d.RecheckDisks(t.Context(), f, nil, "", localDisks)
 	testutil.Must(t, err)
-	// otherwise the guest would continue on a replica without it
+	// The recheck must see the new snapshot, or the guest would migrate to a replica that lacks it.
 	if all, err := now.Config.Snapshots(); err != nil || len(all) != 1 {
 		t.Errorf("a concurrently created snapshot is missing: %v, %v", all, err)
 	}
@@ -139,9 +154,10 @@ func TestAVolumeThatWasWrittenAfterItsMigrationWasInterruptedIsKept(t *testing.T
 				return drv.Allocate(ctx, storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20})
 			}))(t)
 		}
-		noted, want := time.Now().Add(-time.Hour), 1
-		testutil.Must(t, os.Chtimes(filepath.Join(l.Dir, "100.json"), noted, noted))
-		if interrupted {
+		// Backdate the file of entries, so that the volumes appear to have been written after the migration.
+		recordedAt, want := time.Now().Add(-time.Hour), 1
+		testutil.Must(t, os.Chtimes(filepath.Join(l.Dir, "100.json"), recordedAt, recordedAt))
+		if interrupted { // a new Leftovers simulates a restart of the agent (the per-node daemon)
 			l, want = migration.NewLeftovers(l.LeftoversDeps), 3
 		}
 		testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
@@ -184,12 +200,12 @@ func TestReattachedDiskIsDeletedOnSourceAfterMigration(t *testing.T) {
 	}
 }
 
-func TestLeftoversAreReportedUntilTheyAreObsolete(t *testing.T) {
+func TestLeftBehindVolumesStayRecordedUntilObsolete(t *testing.T) {
 	n, drv, volume := withVolume(t)
 	onN1, onN2 := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100)
 	const cd = `"ide2":"gone:iso/x.iso,media=cdrom"`
 	both, onlyCD := `{`+cd+`,"unused0":"`+volume+`"}`, `{`+cd+`}`
-	leaves := func(what, want string) {
+	checkPrune := func(what, want string) {
 		t.Helper()
 		n.Put(model.LeftBehindKey(100, "n1"), both)
 		n.Member.Leftovers.PruneLeftBehind(t.Context())
@@ -198,46 +214,50 @@ func TestLeftoversAreReportedUntilTheyAreObsolete(t *testing.T) {
 		}
 	}
 	n.Put(onN2, "scsi0: "+volume+"\n")
-	leaves("another node has a volume of that name", both)
+	checkPrune("another node has a volume of that name", both)
 	n.Delete(onN2)
-	leaves("the guest is gone", "")
+	checkPrune("the guest is gone", "")
 	n.Put(onN1, "memory: 32\n")
-	leaves("the guest is back", both)
+	checkPrune("the guest is back", both)
 	n.Put(onN1, "scsi3: "+volume+"\n")
-	leaves("an edit has attached it", onlyCD)
+	checkPrune("an edit has attached it", onlyCD)
 	n.Put(onN1, "memory: 32\n")
 	testutil.Must(t, drv.Delete(t.Context(), volume))
-	leaves("it was deleted", onlyCD)
+	checkPrune("it was deleted", onlyCD)
 }
 
+// After a migration, the source's image equals the guest's disk at the switchover, so it can serve as a replica. A
+// storage.Mark (snapshot name and ID) identifies that content. SetFinalMark records it as the switchover would, and
+// Lineage reports whether a volume is a replica and which marks it has. Disk.Since is the snapshot of the last sync.
 func TestOldImageBecomesReplicaOnMigrationNotFailover(t *testing.T) {
 	for _, failedOver := range []bool{false, true} {
 		n, drv, volume := withVolume(t)
 		if failedOver {
 			n.Put(model.FailoverKey(100, "n1"), `{"to":"n2","volumes":["`+volume+`"]}`)
 		}
-		l, noted, at := n.Member.Leftovers, volume+"@rep_100-0_1", storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
+		l, entry := n.Member.Leftovers, volume+"@rep_100-0_1"
+		finalMark := storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
 		testutil.Must(t,
 			n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}},
 				false))
-		l.SetFinalMark(noted, at)
+		l.SetFinalMark(entry, finalMark)
 		testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 		got := testutil.Value(drv.(storage.Replicator).Lineage(t.Context(), volume))(t)
-		if got.Replica == failedOver || got.Replica && (len(got.Marks) != 1 || got.Marks[0] != at) {
+		if got.Replica == failedOver || got.Replica && (len(got.Marks) != 1 || got.Marks[0] != finalMark) {
 			t.Errorf("failed over %v: %+v", failedOver, got)
 		}
 	}
 }
 
 func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
-	leave := func(x qemumigrate.Disk) func(*agenttest.Node) string {
+	recordOnSource := func(x qemumigrate.Disk) func(*agenttest.Node) string {
 		return func(n *agenttest.Node) string {
 			x.Volume = n.Allocate("all", 100)
 			testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{x}, false))
 			return x.Volume
 		}
 	}
-	arrive := func(n *agenttest.Node) string {
+	createOnTarget := func(n *agenttest.Node) string {
 		drv := testutil.Value(n.Member.Storages.Driver("all"))(t)
 		allocate := func(ctx context.Context) (storage.Volume, error) {
 			return drv.Allocate(ctx, storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20})
@@ -248,11 +268,11 @@ func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
 		options string
 		record  func(*agenttest.Node) string
 	}{
-		"shared TPM state": {"\tshared 1\n", leave(qemumigrate.Disk{TPMState: true})},
-		"local TPM state":  {"", leave(qemumigrate.Disk{TPMState: true})},
-		"source disk":      {"", leave(qemumigrate.Disk{})},
-		"replicated disk":  {"", leave(qemumigrate.Disk{Since: "rep_100-0_1"})},
-		"target disk":      {"", arrive},
+		"shared TPM state": {"\tshared 1\n", recordOnSource(qemumigrate.Disk{TPMState: true})},
+		"local TPM state":  {"", recordOnSource(qemumigrate.Disk{TPMState: true})},
+		"source disk":      {"", recordOnSource(qemumigrate.Disk{})},
+		"replicated disk":  {"", recordOnSource(qemumigrate.Disk{Since: "rep_100-0_1"})},
+		"target disk":      {"", createOnTarget},
 	} {
 		for _, reused := range []bool{false, true} {
 			n := agenttest.NewNode(t)
@@ -270,6 +290,7 @@ func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
 	}
 }
 
+// An entry ends in "=IDENTITY", which tells its volume from a later one of the same name. "@!tpm" marks a TPM state.
 func TestSharedTPMStateRecordedWithoutIdentityIsKept(t *testing.T) {
 	for _, entry := range []string{"@!tpm", "@!tpm="} { // the old format, and a failed lookup of the identity
 		n := agenttest.NewNode(t)
@@ -287,7 +308,7 @@ func TestALocalVolumeIsKeptIfTheLookupOfItsIdentityFailed(t *testing.T) {
 	const volume = "own:100/vm-100-disk-0.raw"
 	n := agenttest.NewNode(t)
 	n.Storage("own", "")
-	// it does not exist yet
+	// The volume does not exist yet, so the lookup fails.
 	testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100, []qemumigrate.Disk{{Volume: volume}}, false))
 	n.Allocate("own", 100)
 	log := ""
@@ -301,12 +322,12 @@ func TestALocalVolumeIsKeptIfTheLookupOfItsIdentityFailed(t *testing.T) {
 // withReplica is like withVolume, but the volume is a replica at the snapshot disk.Since.
 func withReplica(t *testing.T) (n *agenttest.Node, drv storage.Driver, disk qemumigrate.Disk) {
 	n, drv, volume := withVolume(t)
-	l, at := n.Member.Leftovers, storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
+	l, finalMark := n.Member.Leftovers, storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
 	testutil.Must(t, n.Member.MigrationSource.RecordLeftovers(100,
 		[]qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
-	l.SetFinalMark(volume+"@rep_100-0_1", at)
+	l.SetFinalMark(volume+"@rep_100-0_1", finalMark)
 	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
-	return n, drv, qemumigrate.Disk{Volume: volume, Since: at.Snapshot}
+	return n, drv, qemumigrate.Disk{Volume: volume, Since: finalMark.Snapshot}
 }
 
 func TestAVolumeThatReusesTheNameOfAPromotedReplicaIsKept(t *testing.T) {

@@ -273,7 +273,7 @@ func (r *Scheduler) update(id string, e api.Edit, check func(old, next pveconf.S
 // RemoveReplication implements api.Replications.
 func (r *Scheduler) RemoveReplication(ctx context.Context, id string, keep, force bool) error {
 	if force {
-		return r.drop(ctx, id)
+		return r.deleteJob(ctx, id)
 	}
 	how := pveconf.RemoveFull
 	if keep {
@@ -289,8 +289,8 @@ func (r *Scheduler) RemoveReplication(ctx context.Context, id string, keep, forc
 	})
 }
 
-// drop removes a job from replication.cfg, together with its record.
-func (r *Scheduler) drop(ctx context.Context, id string) error {
+// deleteJob removes a job from replication.cfg, together with its record.
+func (r *Scheduler) deleteJob(ctx context.Context, id string) error {
 	return r.edit(ctx, "remove replication job "+id, id, clearRecord, func(all *pveconf.SectionFile) error {
 		i := state.FindSection(*all, "", id)
 		if i < 0 {
@@ -360,10 +360,10 @@ func (r *Scheduler) AwaitSync(ctx context.Context, job pveconf.Replication, logf
 	if job.Synchronous {
 		return r.Synchronous.Await(ctx, job.Guest)
 	}
-	keep := r.logf(job.ID)
+	jobLogf := r.logf(job.ID)
 	_, err = r.Sync(ctx, job, false, func(format string, args ...any) {
 		logf(format, args...)
-		keep(format, args...)
+		jobLogf(format, args...)
 	})
 	return err
 }

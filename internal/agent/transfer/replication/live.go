@@ -100,7 +100,9 @@ func (s *replicaSource) classify(volumes []string) (all classifiedVolumes, err e
 	return all, nil
 }
 
-// snapshotLive creates a consistent view of all disks, which release removes. The caller holds the guest's lock.
+// snapshotLive creates a consistent view of all disks, which release removes. It registers the view with the guest's
+// arbiter, which coordinates the operations that use QEMU's block layer and can cancel the sync. The caller holds the
+// guest's lock.
 func (s *replicaSource) snapshotLive(ctx context.Context, all classifiedVolumes, name string) error {
 	ended := s.Arbiters.Of(s.guest).BeginView(s.cancel)
 	s.release = func() {
@@ -148,8 +150,8 @@ func (r *Scheduler) IsTrackedByQEMU(id model.VMID) bool {
 	return slices.ContainsFunc(f.Config.OwnDisks(), func(d pveconf.Prop) bool {
 		name, _ := state.VolumeStorage(d.Value)
 		drv, err := set.On(f.Node).Driver(name)
-		_, live := drv.(scratchStorage)
-		return err == nil && live && !excluded[d.Key] && !drv.Features().Shared
+		_, needsQEMU := drv.(scratchStorage)
+		return err == nil && needsQEMU && !excluded[d.Key] && !drv.Features().Shared
 	})
 }
 
@@ -157,7 +159,7 @@ func (r *Scheduler) IsTrackedByQEMU(id model.VMID) bool {
 const releaseInterval = 10 * time.Second
 
 // releaseStaleViews removes the views that a restart of the agent (the per-node daemon) or a failed sync has left in
-// the QEMU of a job's guest.
+// the QEMU of a job's guest. The guest's arbiter then reports it as clean, that is, free of views.
 func (r *Scheduler) releaseStaleViews(ctx context.Context, job pveconf.Replication) {
 	free, err := r.claim(job)
 	if err != nil {

@@ -93,9 +93,9 @@ func (r *Scheduler) AwaitClaim(ctx context.Context, job pveconf.Replication) (fr
 // directory storages cannot be rolled back to that sync once they are written, so for them it no longer counts for a
 // failover.
 func (r *Scheduler) BeginMigration(ctx context.Context, job pveconf.Replication) error {
-	live := r.IsTrackedByQEMU(job.Guest)
+	trackedByQEMU := r.IsTrackedByQEMU(job.Guest)
 	return r.editState(ctx, job, func(s *model.ReplicationState) {
-		if live {
+		if trackedByQEMU {
 			*s = model.ReplicationState{Source: s.Source, Target: s.Target, Volumes: s.Volumes}
 		}
 		s.Migrating = true
@@ -162,10 +162,10 @@ func (r *Scheduler) startReversal(ctx context.Context, job pveconf.Replication) 
 	}
 	f, err := storecache.Get[model.Failover](r.Cache.Snapshot(), model.FailoverKey(job.Guest, s.Source))
 	// the failover record may be older than a migration to this node
-	byFailover := f.Value.To == r.Node && f.Value.Job == job.ID && !s.Migrating
-	if err != nil || f.Revision != 0 && (!f.Value.Settled || byFailover) {
+	arrivedByFailover := f.Value.To == r.Node && f.Value.Job == job.ID && !s.Migrating
+	if err != nil || f.Revision != 0 && (!f.Value.Settled || arrivedByFailover) {
 		r.endMigrating(ctx, job)
-		return // the failover reverses the job once the old node has set its old disks aside under new names
+		return // the failover reverses the job once the old node has set its old disks aside under new names (Settled)
 	}
 	reversed := job
 	reversed.Target = s.Source

@@ -120,7 +120,8 @@ func (r *Scheduler) changeMode(ctx context.Context, id string, e api.Edit) error
 	return err
 }
 
-// quiesce ends the work of a job's current mode on both nodes, until free is called.
+// quiesce ends the work of a job's current mode on both nodes, until free is called. That includes removing the
+// point-in-time views of the disks that a sync has left in QEMU, unless the guest is known to have none (Clean).
 func (r *Scheduler) quiesce(ctx context.Context, job pveconf.Replication) (free func(), err error) {
 	waitCtx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()

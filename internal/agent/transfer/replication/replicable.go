@@ -20,7 +20,8 @@ func (r *Scheduler) Replicable(job pveconf.Replication, conf *pveconf.Guest) err
 	return err
 }
 
-// checkFile validates an edit of replication.cfg. It refuses one after which HA could not recover a guest.
+// checkFile validates an edit of replication.cfg. It refuses one after which HA could not recover a guest from a node
+// failure.
 func (r *Scheduler) checkFile(old, next []byte) error {
 	if _, err := pveconf.ParseReplications(next); err != nil || old == nil {
 		return err

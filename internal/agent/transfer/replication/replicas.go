@@ -121,7 +121,8 @@ func (r *Replicas) CheckPeerOwns(peer string, id model.VMID) error {
 }
 
 // lineages returns the snapshot histories of a guest's replicas. It is the first request of a sync cycle, and a node
-// runs one cycle at a time for a guest, so any stream of an earlier cycle is obsolete.
+// runs one cycle at a time for a guest, so any stream of an earlier cycle is obsolete. Replicas from a time when the
+// job was synchronous are taken over first (HandOver).
 func (r *Replicas) lineages(ctx context.Context, peer string, q replicaRequest) (map[string]storage.Lineage, error) {
 	if err := r.CheckPeerOwns(peer, q.VMID); err != nil {
 		return nil, err

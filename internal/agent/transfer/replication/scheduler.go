@@ -278,7 +278,8 @@ func (r *Scheduler) Sync(
 }
 
 // syncOnce runs one cycle. busy means that the error is not a failure: the guest was in use or has stopped, and the
-// sync is repeated as soon as that ends.
+// sync is repeated as soon as that ends. The guest's arbiter, which coordinates the operations on its disks, cancels
+// the cycle with arbiter.ErrWanted if another operation needs them.
 func (r *Scheduler) syncOnce(
 	ctx context.Context, job pveconf.Replication, locked bool, volumes []string, to *replicaTarget,
 	logf func(string, ...any),
@@ -362,13 +363,13 @@ func (r *Scheduler) remove(ctx context.Context, job pveconf.Replication, logf fu
 			return err
 		}
 		defer free()
-		if err := r.checkAdopted(ctx, job.Guest); err != nil {
+		if err := r.checkPromoted(ctx, job.Guest); err != nil {
 			return err
 		}
 	}
 	r.deleteSnapshots(ctx, job, logf)
 	if job.Remove == pveconf.RemoveFull {
-		if err := r.discard(ctx, job); err != nil {
+		if err := r.deleteReplicas(ctx, job); err != nil {
 			return fmt.Errorf("remove the replicas on node %s: %w", job.Target, err)
 		}
 		if r.State(job.ID).Sync == 0 { // the job may have been synchronous until now
@@ -377,7 +378,7 @@ func (r *Scheduler) remove(ctx context.Context, job pveconf.Replication, logf fu
 			}
 		}
 	}
-	return r.drop(ctx, job.ID)
+	return r.deleteJob(ctx, job.ID)
 }
 
 // deleteSnapshots deletes a job's snapshots of the guest's disks, if this node has the guest.
@@ -399,9 +400,9 @@ func (r *Scheduler) deleteSnapshots(ctx context.Context, job pveconf.Replication
 	}
 }
 
-// checkAdopted returns an error if a guest has failed over to the replicas on this node and has not promoted them to
-// its disks yet. They are its only disks.
-func (r *Scheduler) checkAdopted(ctx context.Context, id model.VMID) error {
+// checkPromoted returns an error if a guest has failed over to the replicas on this node and has not promoted them to
+// its disks yet, as the empty Snapshot of its failover record shows. They are its only disks.
+func (r *Scheduler) checkPromoted(ctx context.Context, id model.VMID) error {
 	if _, err := r.Files.Owner(id); errors.Is(err, model.ErrNotFound) {
 		return nil
 	}
@@ -422,8 +423,9 @@ func (r *Scheduler) checkAdopted(ctx context.Context, id model.VMID) error {
 	return nil
 }
 
-// discard deletes all replicas of a job's guest on its target. It does nothing if the target has left the cluster.
-func (r *Scheduler) discard(ctx context.Context, job pveconf.Replication) error {
+// deleteReplicas deletes all replicas of a job's guest on its target. It does nothing if the target has left the
+// cluster.
+func (r *Scheduler) deleteReplicas(ctx context.Context, job pveconf.Replication) error {
 	if job.Target == r.Node {
 		return r.Replicas.Keeper.Prune(ctx, job.Guest, snapsync.Retention{Job: job.ID})
 	}

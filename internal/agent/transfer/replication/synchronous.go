@@ -93,12 +93,12 @@ func (r *Scheduler) removeSynchronous(ctx context.Context, job pveconf.Replicati
 	if err == nil && job.Remove == pveconf.RemoveFull && !errors.Is(lookupErr, model.ErrNotFound) {
 		if err = r.Synchronous.Discard(ctx, job); err != nil {
 			err = fmt.Errorf("remove the replicas on node %s: %w", job.Target, err)
-		} else if err := r.discard(ctx, job); err != nil { // the job may have been scheduled until its last sync
+		} else if err := r.deleteReplicas(ctx, job); err != nil { // the job may have been scheduled until its last sync
 			r.Log.Warn("cannot look for replicas of a former mode", "job", job.ID, "err", err)
 		}
 	}
 	if err == nil {
-		return r.drop(ctx, job.ID)
+		return r.deleteJob(ctx, job.ID)
 	}
 	return errors.Join(err, r.editState(ctx, job, func(s *model.ReplicationState) {
 		s.Try, s.Failures, s.Error = time.Now().Unix(), s.Failures+1, err.Error()
