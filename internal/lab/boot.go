@@ -271,6 +271,7 @@ func nodeMounts(spec bootSpec) []sys.Mount {
 		bind(filepath.Join(state, "log", "ceph"), "var/log/ceph"),
 		bind(filepath.Join(state, "etc"), "etc/sauh"),
 		bind(filepath.Join(state, "ceph"), "var/lib/ceph"),
+		bind(localPath(spec.Dir, spec.Node), LocalPath),
 		bind(nasPath(spec.Dir), "srv/nas"),
 		bind(binaryPath(spec.Dir), "usr/local/bin/sauh"),
 		bind(filepath.Join(run, "boot_id"), "proc/sys/kernel/random/boot_id"),

@@ -92,6 +92,9 @@ func newNode(s *supervisor, index int) (*node, error) {
 	if err := n.attachDisks(); err != nil {
 		n.status.DisksError = err.Error()
 	}
+	if err := n.mountLocal(); err != nil {
+		return nil, err
+	}
 	var err error
 	if n.bmc, err = newController(n); err != nil {
 		return nil, err

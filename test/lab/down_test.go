@@ -17,6 +17,7 @@ import (
 
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestLabLeavesNothingBehindEvenAfterACrash(t *testing.T) {
@@ -81,8 +82,8 @@ func alive(pid int) bool {
 	return err == nil && !strings.HasPrefix(after, "Z")
 }
 
-// hostResources lists what a lab of this process could leave on the host: processes, mounts, cgroups, files,
-// interfaces.
+// hostResources lists what a lab of this process could leave on the host: processes, mounts, cgroups, files, loop
+// devices, interfaces.
 func hostResources(t *testing.T) []string {
 	t.Helper()
 	prefix := fmt.Sprintf("%s%d-", labPrefix, os.Getpid())
@@ -108,6 +109,10 @@ func hostResources(t *testing.T) []string {
 		t.Fatal(err)
 	}
 	add("mount", strings.Split(string(mounts), "\n")...)
+	for _, f := range testutil.Value(filepath.Glob("/sys/block/loop*/loop/backing_file"))(t) {
+		name, _ := os.ReadFile(f) // another test may have detached it
+		add("loop device", string(name))
+	}
 	groups, err := filepath.Glob("/proc/[0-9]*/cgroup")
 	if err != nil {
 		t.Fatal(err)

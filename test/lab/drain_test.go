@@ -94,7 +94,7 @@ func TestDrainedNodeStaysEmptyWhileGuestsAreCreated(t *testing.T) {
 		t.Error("the TPM state of guest 103 changed during its migrations")
 	}
 	for _, n := range r.names[1:] {
-		if left := r.Shell(n, "find /var/lib/sauh/own -name 'vm-103-*'"); left != "" {
+		if left := r.Shell(n, "find /var/lib/vz -name 'vm-103-*'"); left != "" {
 			t.Errorf("guest 103 left volumes on %s: %s", n, left)
 		}
 	}

@@ -107,7 +107,7 @@ func (g *guest) mustBeWithItsDisk() {
 			return err
 		}
 		for _, n := range g.r.names {
-			left := g.r.Shell(n, fmt.Sprintf("ls -A /var/lib/sauh/own/images/%d 2>/dev/null || true", g.id))
+			left := g.r.Shell(n, fmt.Sprintf("ls -A /var/lib/vz/images/%d 2>/dev/null || true", g.id))
 			if (left != "") != (n == row.Node) || strings.Contains(left, "\n") {
 				return fmt.Errorf("the guest is on %s, and %s has %q", row.Node, n, left)
 			}

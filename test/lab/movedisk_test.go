@@ -10,17 +10,14 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// ownStorage adds the node-local directory storage "own".
+// ownStorage adds the node-local directory storage "own", which is on XFS with reflinks if the host has that.
 func (r *testLab) ownStorage() {
 	r.t.Helper()
-	for _, n := range r.names {
-		r.Shell(n, "mkdir -p /var/lib/sauh/own")
-	}
-	r.Must("n1", "storage add dir own --path /var/lib/sauh/own")
+	r.Must("n1", "storage add dir own --path /var/lib/vz")
 }
 
 func TestUnusedVolumesMigrateWithTheirGuestOrNotAtAll(t *testing.T) {
-	const images = "/var/lib/sauh/own/images/142"
+	const images = "/var/lib/vz/images/142"
 	r := open(t)
 	r.ownStorage()
 	g := r.Guest(142).On("n1")
@@ -72,7 +69,7 @@ func (r *testLab) checkUnusedVolume(node string) {
 	conf := r.Must(node, "vm config 142").out
 	_, volume, _ := strings.Cut(conf, "unused0: own:")
 	volume, _, _ = strings.Cut(volume, "\n")
-	if got := r.Shell(node, "head -c 4 /var/lib/sauh/own/images/"+volume); got != "kept" {
+	if got := r.Shell(node, "head -c 4 /var/lib/vz/images/"+volume); got != "kept" {
 		r.t.Errorf("the unused volume on %s has %q; the configuration is\n%s", node, got, conf)
 	}
 }

@@ -264,7 +264,7 @@ func TestTheSoakNoticesWhatIsLeftOver(t *testing.T) {
 	}
 	s.Must("n1", "vm set 102 --set lock=migrate")
 	s.Must("n1", "ct stop 103")
-	s.Shell("n2", "mkdir -p /var/lib/sauh/own/images/102 && touch /var/lib/sauh/own/images/102/vm-102-disk-0.qcow2")
+	s.Shell("n2", "mkdir -p /var/lib/vz/images/102 && touch /var/lib/vz/images/102/vm-102-disk-0.qcow2")
 	s.Shell("n2", "qemu-img snapshot -c forgotten /srv/nas/images/103/vm-103-disk-0.qcow2")
 	found := fmt.Sprint(errors.Join(s.recovered(), s.guestsRun()), testutil.Value(s.leftovers())(t))
 	for _, want := range []string{

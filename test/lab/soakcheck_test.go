@@ -259,7 +259,7 @@ func (p *soakGuestRound) removeKeptVolumes() {
 	if p.failed == "move" && p.kind == model.CT {
 		for _, n := range p.r.names {
 			p.removeKeptFiles(n, "an interrupted move left a hidden file for a day",
-				fmt.Sprintf("/var/lib/sauh/own /srv/nas -path '*/images/%d/.sauh-part-*'", p.id))
+				fmt.Sprintf("/var/lib/vz /srv/nas -path '*/images/%d/.sauh-part-*'", p.id))
 		}
 	}
 	if slices.Contains(p.round.storages, "ceph") && slices.Contains([]string{"move", "clone", "restore"}, p.failed) {
@@ -337,7 +337,7 @@ files() {
 		case $f in *.qcow2) qemu-img snapshot -l -U $f | awk -v v="$1 ${f##*/}" 'NR > 2 { print v "@" $2 }';; esac
 	done
 }
-own() { files own /var/lib/sauh/own/images; files scratch /var/lib/sauh/scratch; }
+own() { files own /var/lib/vz/images; files scratch /var/lib/sauh/scratch; }
 nas() { files nas /srv/nas/images; find /srv/nas/files -name '*.partial' -printf 'files %f\n'; }
 nfs() { files nfs /srv/nas/nfs/images; }
 tank() { all=$(zfs list -H -t all -o name) && echo "$all" | sed -n 's|^tank/|tank |p'; }

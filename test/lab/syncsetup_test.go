@@ -92,20 +92,20 @@ func TestAJobChangesItsModeAndReusesItsReplicas(t *testing.T) {
 
 func TestGuestSurvivesAFullOrLostSynchronousReplica(t *testing.T) {
 	r := open(t)
-	r.Shell("n2", "mkdir -p /var/lib/sauh/own && mount -t tmpfs -o size=400m small /var/lib/sauh/own")
+	r.Shell("n2", "mount -t tmpfs -o size=400m small /var/lib/vz")
 	s := newIntegrityGuest(r, syncRaw)
 	r.Must("n1", "replication add 100 --to n2 --mode sync")
 	s.mustBeInSync()
 	s.step("full", func() {
 		s.underLoad(busyLoad, 0, func() {
-			r.Shell("n2", "cat /dev/zero >/var/lib/sauh/own/filler || true")
+			r.Shell("n2", "cat /dev/zero >/var/lib/vz/filler || true")
 			if reason := s.awaitReplica(model.SyncStale).Error; !strings.Contains(reason, "no space") {
 				r.t.Errorf("the job reports %q", reason)
 			}
 			if reported := r.Sauh("n3", "doctor").out; !strings.Contains(reported, "job "+syncJob+" to n2 is") {
 				r.t.Errorf("doctor output:\n%s", reported)
 			}
-			r.Shell("n2", "rm /var/lib/sauh/own/filler")
+			r.Shell("n2", "rm /var/lib/vz/filler")
 		})
 		s.mustBeInSync()
 	})

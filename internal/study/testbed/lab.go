@@ -94,14 +94,9 @@ func NewLab(name string, storages []string, keep bool) (*Lab, error) {
 	return l, nil
 }
 
-func addLocal(ctx context.Context, l *lab.Lab, c *client.Client) error {
-	for i := range lab.DefaultNodes {
-		if err := os.MkdirAll(filepath.Join(l.StateDir(lab.NodeName(i+1)), "own"), 0o755); err != nil {
-			return err
-		}
-	}
+func addLocal(ctx context.Context, _ *lab.Lab, c *client.Client) error {
 	return c.AddStorage(ctx, "own", map[string]string{
-		"type": "dir", "path": "/var/lib/sauh/own", "content": "images,rootdir",
+		"type": "dir", "path": lab.LocalPath, "content": "images,rootdir",
 	})
 }
 
