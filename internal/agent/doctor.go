@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/ceph"
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/lvmfilter"
@@ -317,7 +318,7 @@ func (m *Member) checkStorages(ctx context.Context, stores *storages.Service) (f
 		}
 		x := core.Storage{Name: s.Storage, Failed: failures[s.Storage], Total: s.Total, Available: s.Available}
 		// other types are probed by external programs, whose run time hides the latency
-		if s.Path != "" || s.Type == "nfs" {
+		if pveconf.StorageTypeOf(s.Type).Files {
 			x.Took = latencies[s.Storage]
 		}
 		if d, err := set.Driver(s.Storage); err == nil {

@@ -75,6 +75,9 @@ func (l *guestLayer) wireProcesses(up *Member, a *Agent, runtimes []guest.Runtim
 		Paths: paths, Log: l.Log, Guard: l.Liveness, Runtimes: runtimes, Changed: l.wakeWorker,
 		Busy:  l.Tasks.Locks.Blocks,
 		After: l.Hooks.PostStop, Watch: up.watchGuest,
+		Detach: func(ctx context.Context, id model.VMID, disks []guest.Disk) {
+			l.Volumes.DetachWhenIdle(ctx, id, disks)
+		},
 	})
 	l.Memory = guest.NewMemory(guest.MemoryDeps{
 		Node: l.Name, Paths: paths, Log: l.Log, Cache: l.Cache, Processes: l.Processes, Total: hostinfo.Memory,
@@ -85,7 +88,8 @@ func (l *guestLayer) wireProcesses(up *Member, a *Agent, runtimes []guest.Runtim
 		Guard: l.Liveness, Processes: l.Processes,
 	})
 	l.Volumes = guest.NewVolumes(guest.VolumesDeps{
-		Node: l.Name, Store: l.Store, Storages: l.Storages, Processes: l.Processes,
+		Node: l.Name, Store: l.Store, Storages: l.Storages, Processes: l.Processes, Locks: l.Tasks.Locks, Log: l.Log,
+		DetachDelay: guest.DetachDelay,
 	})
 }
 

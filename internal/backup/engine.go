@@ -94,7 +94,7 @@ type Export struct {
 	// Discard lets the reader discard the ranges before its read position, which it then cannot read again.
 	Discard bool
 
-	// Path and Format are an image that nothing writes, as storage.Driver.File returns it.
+	// Path and Format are an image that nothing writes, as storage.Driver.Attach returns it.
 	Path, Format string
 	// NoLock reads Path without QEMU's image lock.
 	NoLock bool
@@ -110,5 +110,5 @@ type RestoreRequest struct {
 	Tree    *Tree
 }
 
-// Volume is an image as storage.Driver.File returns it.
+// Volume is an image as storage.Driver.Attach returns it.
 type Volume struct{ Path, Format string }

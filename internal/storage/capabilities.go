@@ -59,9 +59,26 @@ type Snapshotter interface {
 // NewestOnly is a Snapshotter that can only roll back to a volume's newest snapshot.
 type NewestOnly interface{ RollsBackToNewestOnly() }
 
-// Fileless is a Driver whose volumes have no path on the node: QEMU accesses them through a built-in client, and other
-// programs cannot open them.
+// Fileless is a Driver whose attachments are all of [KindClient].
 type Fileless interface{ HasNoFiles() }
+
+// ClientTracker is a Driver whose server knows which clients have a volume open, and can block those of a fenced node.
+type ClientTracker interface {
+	// Watched reports whether a working client has the volume open for writing. Errors: ErrNotFound, ErrUnavailable.
+	Watched(ctx context.Context, volid string) (bool, error)
+	// BreakLock blocks the holder of the volume's lock and removes the lock, if the holder is at one of the IP
+	// addresses that fenced returns. It calls fenced after it has read the lock, so a node that rejoins keeps its new
+	// locks.
+	BreakLock(ctx context.Context, volid string, fenced func() []string) error
+}
+
+// Lockless reports whether a driver cannot detect that a guest has a volume open, because neither the node's kernel nor
+// the storage's server knows.
+func Lockless(d Driver) bool {
+	_, fileless := d.(Fileless)
+	_, tracks := d.(ClientTracker)
+	return fileless && !tracks
+}
 
 // Resizer is a Driver that can grow volumes.
 type Resizer interface {

@@ -1,5 +1,5 @@
-// Package storage defines the contract of storage drivers, which hold guests' disks and provide the paths that QEMU
-// opens. Each driver has its own package and passes the suite in storagetest. Drivers do not import each other, except
+// Package storage defines the contract of storage drivers, which hold guests' disks and attach them to a
+// node. Each driver has its own package and passes the suite in storagetest. Drivers do not import each other, except
 // that those based on a directory (nfs) mount it and delegate the files to dir.
 //
 // Invariant: a driver never decides which node may write a volume; the node's HA lease (its time-limited permission to
@@ -11,6 +11,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -164,10 +165,17 @@ type Driver interface {
 	// Delete removes a volume. Errors: ErrNotFound, ErrInUse.
 	Delete(ctx context.Context, volid string) error
 	Capacity(ctx context.Context) (Capacity, error)
-	// File returns the path that QEMU opens and the image's format. Opening that path opens no other files except the
-	// volume's bases. Errors: ErrNotFound, ErrUnavailable, ErrUnreachable if the storage is at fault, and
-	// model.ErrInvalid for an import image (see FileStore).
-	File(ctx context.Context, volid string) (path string, f Format, err error)
+	// Lookup returns the format of a volume that a guest can use, without attaching it. Errors: ErrNotFound,
+	// ErrUnavailable, ErrUnreachable if the storage is at fault, and model.ErrInvalid for an import image (see
+	// FileStore).
+	Lookup(ctx context.Context, volid string) (Format, error)
+	// Attach makes a volume accessible on this node. Opening the result opens no other files except the volume's bases.
+	// It is idempotent, and attachments are not counted. Errors as Lookup.
+	Attach(ctx context.Context, volid string) (Attachment, error)
+	// Detach releases what Attach acquired, if anything, and keeps the data. Instead of taking a volume away that is
+	// open, or that has been attached or used since idleSince, it returns ErrInUse; see [Attachments]. It is
+	// idempotent, and a missing volume is not an error.
+	Detach(ctx context.Context, volid string, idleSince time.Time) error
 	// FenceMarkerPath returns the path of a node's fence marker, a file that tells the node to fence itself (like SBD's
 	// poison pill). The node that takes over its guests writes the fenced node's new epoch (its fencing counter) there,
 	// and the fenced node's guard reads it. It returns "" if the storage is not shared or has no files.

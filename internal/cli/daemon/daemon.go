@@ -8,7 +8,6 @@ package daemon
 import (
 	"context"
 	"io"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -17,11 +16,7 @@ import (
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/ha/health"
 	"sauh.dev/sauh/internal/host/tunnel"
-	"sauh.dev/sauh/internal/storage/dir"
-	"sauh.dev/sauh/internal/storage/lvm"
-	"sauh.dev/sauh/internal/storage/nfs"
-	"sauh.dev/sauh/internal/storage/rbd"
-	"sauh.dev/sauh/internal/storage/zfs"
+	"sauh.dev/sauh/internal/storage/drivers"
 	"sauh.dev/sauh/internal/vm/tpmproxy"
 )
 
@@ -75,29 +70,12 @@ func agentProbe() *cobra.Command {
 		Use: "probe PLACE NAME", Hidden: true, Short: "Probe a storage once for each line on standard input",
 		Args: command.Args("PLACE", "NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return health.Serve(cmd.InOrStdin(), cmd.OutOrStdout(), storageProbe(args[0], args[1]))
+			place, name := args[0], args[1]
+			return health.Serve(cmd.InOrStdin(), cmd.OutOrStdout(), func(ctx context.Context) error {
+				return drivers.Probe(ctx, place, name, func(path string) error { return health.ProbeDir(path, name) })
+			})
 		},
 	}
-}
-
-// storageProbe returns the health check for a storage. place is a directory, whose path begins with '/', or a value
-// from storage.Probed, which begins with the driver's scheme.
-func storageProbe(place, name string) func(context.Context) error {
-	switch kind, _, _ := strings.Cut(place, ":"); kind + ":" {
-	case dir.Scheme:
-		return func(context.Context) error {
-			return dir.Probe(place, func(path string) error { return health.ProbeDir(path, name) })
-		}
-	case nfs.Scheme:
-		return func(context.Context) error { return nfs.Probe(place, name) }
-	case rbd.Scheme:
-		return func(ctx context.Context) error { return rbd.Probe(ctx, place) }
-	case zfs.Scheme:
-		return func(ctx context.Context) error { return zfs.Probe(ctx, place) }
-	case lvm.Scheme:
-		return func(ctx context.Context) error { return lvm.Probe(ctx, place) }
-	}
-	return func(context.Context) error { return health.ProbeDir(place, name) }
 }
 
 // agentUnmount is the child process that the agent starts for each mount of the configuration file system.

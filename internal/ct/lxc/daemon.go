@@ -28,7 +28,7 @@ import (
 // DaemonBinary is the program that opens the volumes' images. "The daemon" in this package always means this program.
 const DaemonBinary = "qemu-storage-daemon"
 
-// Image is a volume as [storage.Driver.File] returns it.
+// Image is a volume as [storage.Driver.Attach] returns it.
 type Image struct {
 	Path   string         `json:"path"`
 	Format storage.Format `json:"format"`

@@ -95,7 +95,7 @@ func TestImageReferringToOtherFilesIsRejected(t *testing.T) {
 			const id = "nas:100/vm-100-disk-0.qcow2"
 			make(t, images, filepath.Join(images, "100/vm-100-disk-0.qcow2"), secret)
 			before, _ := os.ReadFile(secret)
-			_, _, opened := d.File(t.Context(), id)
+			_, opened := d.Attach(t.Context(), id)
 			_, _, copied := d.Source(t.Context(), id, "")
 			_, listed := d.Snapshots(t.Context(), id)
 			_, based := d.MakeBase(t.Context(), id)
@@ -150,7 +150,7 @@ func TestClonesOfBasesAreOpened(t *testing.T) {
 	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "qcow2", "-b", "../101/base-101-disk-1.qcow2", old)
 	hideBackingFormat(t, old)
 	for _, id := range []string{two.ID, base.ID, "nas:101/base-101-disk-1.qcow2/100/vm-100-disk-8.qcow2"} {
-		if _, _, err := d.File(t.Context(), id); err != nil {
+		if _, err := d.Attach(t.Context(), id); err != nil {
 			t.Error(err)
 		}
 		if _, _, err := d.Source(t.Context(), id, ""); err != nil {
@@ -159,7 +159,7 @@ func TestClonesOfBasesAreOpened(t *testing.T) {
 	}
 	qemuImg(t, "create", "-q", "-f", "qcow2", "-F", "raw", "-b", "../101/base-101-disk-0.raw", old)
 	hideBackingFormat(t, old)
-	_, _, err = d.File(t.Context(), "nas:100/vm-100-disk-8.qcow2")
+	_, err = d.Attach(t.Context(), "nas:100/vm-100-disk-8.qcow2")
 	if err == nil ||
 		!strings.Contains(err.Error(), "qemu-img rebase -u -f qcow2 -F raw -b ../101/base-101-disk-0.raw "+old) {
 		t.Errorf("a clone that does not declare its base as raw: %v", err)
@@ -192,8 +192,8 @@ func TestACopyIgnoresAHeaderThatChangesAfterItsCheck(t *testing.T) {
 		write(t, other, data)
 		created, err := d.Copy(t.Context(), storage.Allocation{VMID: 101, Format: storage.Raw}, src)
 		if err == nil {
-			path, _, _ := d.File(t.Context(), created.ID)
-			if bytes.Equal(testutil.Value(os.ReadFile(path))(t), data) {
+			image, _ := d.Attach(t.Context(), created.ID)
+			if bytes.Equal(testutil.Value(os.ReadFile(image.Path))(t), data) {
 				t.Errorf("the copy has the content of the %s", reference)
 			}
 		} else if reference == "backing file" {
@@ -209,7 +209,7 @@ func TestImportImageCannotBeUsedAsDisk(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := d.File(t.Context(), v.ID); !errors.Is(err, model.ErrInvalid) {
+	if _, err := d.Attach(t.Context(), v.ID); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("QEMU may open the image: %v", err)
 	}
 	if _, _, err := d.Source(t.Context(), v.ID, ""); !errors.Is(err, model.ErrInvalid) {

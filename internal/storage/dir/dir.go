@@ -23,6 +23,7 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
@@ -175,13 +176,19 @@ func (d *Driver) unavailable(err error) error {
 	return storage.Unreachablef("storage %s is not available: %v", d.cfg.Name, err)
 }
 
-// File returns the image's path and format, after checking which other files the image refers to.
-func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
+// Lookup implements storage.Driver.
+func (d *Driver) Lookup(ctx context.Context, volid string) (storage.Format, error) {
+	a, err := d.Attach(ctx, volid) // which acquires nothing
+	return a.Format, err
+}
+
+// Attach implements storage.Driver. It checks which other files the image refers to.
+func (d *Driver) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
 	path, v, err := d.layout.ParseOpenable(volid)
 	if err != nil {
-		return "", "", err
+		return storage.Attachment{}, err
 	}
-	_, err = d.call(ctx, "File", func() (struct{}, error) {
+	_, err = d.call(ctx, "Attach", func() (struct{}, error) {
 		if r, err := readReplica(path); err == nil && r.exists && r.isReplica() {
 			return struct{}{}, model.Errorf(storage.ErrUnavailable, "volume %s is a replica of a disk on another "+
 				"node: run `sauh vm failover` to fail over its guest to this node", volid)
@@ -189,10 +196,13 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 		return struct{}{}, d.checkChain(volid, path, v.Format)
 	})
 	if err != nil {
-		return "", "", err
+		return storage.Attachment{}, err
 	}
-	return path, v.Format, nil
+	return storage.Attachment{Kind: storage.KindFile, Path: path, Format: v.Format}, nil
 }
+
+// Detach implements storage.Driver. There is nothing to release.
+func (d *Driver) Detach(context.Context, string, time.Time) error { return nil }
 
 // volumeError names the volume in an error about its file; nil stays nil.
 func (d *Driver) volumeError(volid string, err error) error {

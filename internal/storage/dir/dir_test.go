@@ -149,15 +149,16 @@ func TestISOImagesAreListedAndReadOnly(t *testing.T) {
 	if diff := cmp.Diff(want, got); diff != "" || err != nil {
 		t.Error(diff, err)
 	}
-	if file, f, err := d.File(t.Context(), id); file != filepath.Join(isos, "debian 12.iso") || f != storage.Raw ||
+	if image, err := d.Attach(t.Context(), id); image.Path != filepath.Join(isos, "debian 12.iso") ||
+		image.Format != storage.Raw ||
 		err != nil {
-		t.Errorf("File: %s %s %v", file, f, err)
+		t.Errorf("File: %s %s %v", image.Path, image.Format, err)
 	}
 	if err := d.Resize(t.Context(), id, units.MiB, false); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("Resize: %v", err)
 	}
 	for _, bad := range []string{"nas:iso/../x.iso", "nas:iso/notes.txt", "nas:iso/.iso", "nas:iso/a/b.iso"} {
-		if _, _, err := d.File(t.Context(), bad); !errors.Is(err, model.ErrInvalid) {
+		if _, err := d.Attach(t.Context(), bad); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%s: %v", bad, err)
 		}
 	}
@@ -298,7 +299,7 @@ func TestSymbolicLinkIsNotAVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	const id = "nas:100/vm-100-disk-0.raw"
-	if _, _, err := d.File(t.Context(), id); !errors.Is(err, storage.ErrUnavailable) {
+	if _, err := d.Attach(t.Context(), id); !errors.Is(err, storage.ErrUnavailable) {
 		t.Errorf("File: %v", err)
 	}
 	if err := d.Delete(t.Context(), id); !errors.Is(err, storage.ErrUnavailable) {

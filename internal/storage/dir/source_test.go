@@ -78,11 +78,11 @@ func importFrom(t *testing.T, file string) (content []byte, err error) {
 		}
 		return nil, err
 	}
-	path, _, err := d.File(t.Context(), v.ID)
+	image, err := d.Attach(t.Context(), v.ID)
 	if err != nil {
 		t.Fatal(err)
 	}
-	content, err = os.ReadFile(path)
+	content, err = os.ReadFile(image.Path)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -268,6 +268,10 @@ func (d *Driver) fill(ctx context.Context, part string, size int64, src storage.
 
 // Source implements storage.Copier.
 func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.Source, func(), error) {
+	release, err := d.cfg.Attachments.Hold(ctx, volid)
+	if err != nil {
+		return storage.Source{}, func() {}, d.storageError(err)
+	}
 	src, err := d.withVolume(ctx, volid, func(g volumeGroup, v logicalVolume) (storage.Source, error) {
 		if snapshot != "" {
 			s, ok := g.find(snapName(v.Name, snapshot))
@@ -287,7 +291,10 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.So
 		}
 		return src, err
 	})
-	return src, func() {}, err // a snapshot stays active until the next reboot, at no cost
+	if err != nil {
+		release()
+	}
+	return src, release, err // a snapshot stays active until the next reboot, at no cost
 }
 
 func noSnapshot(volid, name string) error {

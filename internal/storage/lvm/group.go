@@ -75,6 +75,13 @@ func (p percent) of(n int64) int64 { return int64(float64(n) * float64(p) / 100)
 func (v logicalVolume) active() bool   { return v.Active == "active" }
 func (v logicalVolume) readOnly() bool { return strings.HasPrefix(v.Mode, "read-only") }
 
+// openFlagIndex is the position in lv_attr that is 'o' while a process or the kernel has the volume open.
+const openFlagIndex = 5
+
+func (v logicalVolume) open() bool {
+	return len(v.Flags) > openFlagIndex && v.Flags[openFlagIndex] == 'o'
+}
+
 func (v logicalVolume) used() int64 {
 	if v.Pool == "" {
 		return v.Size

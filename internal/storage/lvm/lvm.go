@@ -12,9 +12,11 @@ package lvm
 import (
 	"cmp"
 	"context"
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -39,6 +41,8 @@ type Config struct {
 	Reserved storage.ReservedDisks
 	// BlockedCalls, if set, prevents repeated queries to a hung volume group.
 	BlockedCalls *storage.BlockedCalls
+	// Attachments is shared by the node's drivers. If it is nil, Detach knows only this driver's callers.
+	Attachments *storage.Attachments
 }
 
 // Driver implements storage.Driver for thick volumes, which are zeroed when they are created or enlarged. It is safe
@@ -78,6 +82,7 @@ func New(cfg Config) (storage.Driver, error) {
 		return nil, model.Invalidf("thinpool",
 			"%q is not a valid thin pool name: use the name shown by `lvs`, without the volume group", cfg.ThinPool)
 	}
+	cfg.Attachments = cmp.Or(cfg.Attachments, new(storage.Attachments))
 	d := &Driver{cfg: cfg, namingSem: make(chan struct{}, 1)}
 	if cfg.ThinPool != "" {
 		return Thin{d}, nil
@@ -162,23 +167,69 @@ func (d *Driver) volume(v logicalVolume) storage.Volume {
 	return out
 }
 
-// File implements storage.Driver. It activates the volume if necessary.
-func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	path, err := d.withVolume(ctx, volid, func(_ volumeGroup, v logicalVolume) (string, error) {
-		return d.activate(ctx, v)
-	})
-	if err != nil {
-		return "", "", err
+// Lookup implements storage.Driver.
+func (d *Driver) Lookup(ctx context.Context, volid string) (storage.Format, error) {
+	if _, err := d.describe(ctx, volid); err != nil {
+		return "", err
 	}
-	return path, storage.Raw, nil
+	return storage.Raw, nil
 }
+
+// Attach implements storage.Driver. It activates the volume if necessary.
+func (d *Driver) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
+	return d.withVolume(ctx, volid, func(_ volumeGroup, v logicalVolume) (storage.Attachment, error) {
+		path, err := d.activate(ctx, v)
+		return storage.Attachment{Kind: storage.KindDevice, Path: path, Format: storage.Raw}, err
+	})
+}
+
+// Detach implements storage.Driver. It deactivates the volume.
+func (d *Driver) Detach(ctx context.Context, volid string, idleSince time.Time) error {
+	err := d.callNoResult(ctx, func() error {
+		return d.storageError(d.cfg.Attachments.Detach(ctx, volid, idleSince, func() error {
+			v, err := d.describe(ctx, volid)
+			switch {
+			case err != nil || !v.active():
+				return err
+			case v.open(): // LVM refuses that too, but only after it has retried for seconds
+				return d.inUse(v.Name)
+			}
+			return d.lvm(ctx, "lvchange", "--activate", "n", d.fullName(v.Name))
+		}))
+	})
+	if errors.Is(err, storage.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+// Detach implements storage.Driver. A thin volume stays active, as in Proxmox VE, because LVM does not report how much
+// space an inactive one takes.
+func (Thin) Detach(context.Context, string, time.Time) error { return nil }
 
 // Identity implements storage.Identifier.
 func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
-	return d.withVolume(ctx, volid, func(_ volumeGroup, v logicalVolume) (string, error) { return v.UUID, nil })
+	v, err := d.describe(ctx, volid)
+	return v.UUID, err
 }
 
-// withVolume calls f if the volume exists.
+// describe returns LVM's report of a volume. Unlike withVolume, it does not count as a use.
+func (d *Driver) describe(ctx context.Context, volid string) (logicalVolume, error) {
+	name, _, err := storage.SplitBlock(d.cfg.Name, volid)
+	if err != nil {
+		return logicalVolume{}, err
+	}
+	return d.call(ctx, func() (logicalVolume, error) {
+		g, err := d.readGroup(ctx)
+		v, ok := g.find(name)
+		if err == nil && !ok {
+			err = noVolume(volid)
+		}
+		return v, err
+	})
+}
+
+// withVolume calls f if the volume exists. The volume is not detached meanwhile.
 func (d *Driver) withVolume[T any](
 	ctx context.Context, volid string, f func(volumeGroup, logicalVolume) (T, error),
 ) (T, error) {
@@ -202,6 +253,11 @@ func (d *Driver) withVolumeOrSnapshots[T any](
 		return none, err
 	}
 	return d.call(ctx, func() (T, error) {
+		release, err := d.cfg.Attachments.Hold(ctx, volid)
+		if err != nil {
+			return none, d.storageError(err)
+		}
+		defer release()
 		g, err := d.readGroup(ctx)
 		if err != nil {
 			return none, err

@@ -42,6 +42,7 @@ func suite(thinPool string) storagetest.Setup {
 		Flat:     true,
 		Parallel: true,
 		Thick:    thinPool == "",
+		Detaches: thinPool == "",
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
 			cfg := lvm.Config{Group: volumeGroup(t), ThinPool: thinPool}
 			return open(t, cfg), open(t, cfg) // like two processes on one node
@@ -140,11 +141,7 @@ func allocate(t *testing.T, d storage.Driver, size int64) (volid, path string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	path, _, err = d.File(t.Context(), v.ID)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return v.ID, path
+	return v.ID, testutil.Value(d.Attach(t.Context(), v.ID))(t).Path
 }
 
 // awaitFreeSpace waits until the volume group has all of its space again.
@@ -211,7 +208,7 @@ func TestInterruptedRollbackCanBeRetried(t *testing.T) {
 	if err := d.Rollback(t.Context(), id, "one"); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := d.File(t.Context(), id); err != nil {
+	if _, err := d.Attach(t.Context(), id); err != nil {
 		t.Error(err)
 	}
 }
@@ -290,7 +287,7 @@ func TestTheSnapshotsOfAVolumeThatARollbackHasRemovedAreListedAndDeleted(t *test
 		t.Errorf("the volume: removed %s, %v", removed(), err)
 	}
 	_, err := d.Snapshots(t.Context(), "store:vm-100-disk-9")
-	if _, _, fileErr := d.File(t.Context(), "store:vm-100-disk-0"); !errors.Is(err, storage.ErrNotFound) ||
+	if _, fileErr := d.Attach(t.Context(), "store:vm-100-disk-0"); !errors.Is(err, storage.ErrNotFound) ||
 		!errors.Is(fileErr, storage.ErrNotFound) {
 		t.Errorf("a missing volume: %v, %v", err, fileErr)
 	}

@@ -31,9 +31,9 @@ func fillFreeSpace(t *testing.T, d storage.Driver) {
 
 func wantOnly(t *testing.T, d storage.Driver, volid string, head []byte, size int64) {
 	t.Helper()
-	path, _, err := d.File(t.Context(), volid)
+	image, err := d.Attach(t.Context(), volid)
 	testutil.Must(t, err)
-	got := testutil.Value(os.ReadFile(path))(t)
+	got := testutil.Value(os.ReadFile(image.Path))(t)
 	if int64(len(got)) != size || !bytes.Equal(bytes.TrimRight(got, "\x00"), head) {
 		t.Errorf("%s has %d bytes, %d of them old; want %d", volid, len(got), bytes.Count(got, []byte("S")), size)
 	}
@@ -57,8 +57,7 @@ func TestAThickVolumeContainsNoOldData(t *testing.T) {
 
 	a := storage.Allocation{VMID: 100, Size: int64(len(own)), Mirrored: true, SkipZeroing: true}
 	v = testutil.Value(d.Allocate(t.Context(), a))(t)
-	path, _, _ = d.File(t.Context(), v.ID)
-	overwrite(t, path, own)
+	overwrite(t, testutil.Value(d.Attach(t.Context(), v.ID))(t).Path, own)
 	wantOnly(t, d, v.ID, own, units.MiB)
 }
 

@@ -1,7 +1,6 @@
 package nfs
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -12,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/mount"
 )
 
 // mountRetryInterval is how long to wait for a concurrent mount.
@@ -23,14 +23,16 @@ func (d *Driver) Activate(ctx context.Context) error {
 	for {
 		at, isMounted, err := d.currentMount()
 		if err != nil {
-			unmounted, unmountErr := false, error(nil)
-			if isMounted {
-				unmounted, unmountErr = d.unmountStale(ctx, at)
+			if !isMounted {
+				return err
 			}
-			if unmounted {
-				continue
+			switch vacated, unmountErr := d.records().Vacate(ctx, d.mountPoint()); {
+			case unmountErr != nil:
+				return storage.Unreachablef("storage %s is not available: %v", d.cfg.Name, unmountErr)
+			case !vacated:
+				return err
 			}
-			return cmp.Or(unmountErr, err)
+			continue
 		}
 		address, err := d.address(ctx, at)
 		if err != nil {
@@ -50,6 +52,13 @@ func (d *Driver) Activate(ctx context.Context) error {
 			return d.mountError(ctx, ctx.Err())
 		}
 	}
+}
+
+// Mount implements mount.Mounter.
+func (d *Driver) Mount() mount.Mount { return mount.Mount{Path: d.mountPoint(), Source: d.source} }
+
+func (d *Driver) records() mount.Records {
+	return mount.Records{Dir: d.cfg.RecordDir, Kernel: d.system, BlockedCalls: d.cfg.BlockedCalls}
 }
 
 // currentMount returns what is mounted on the mount point. Anything but the export is an error.
@@ -116,7 +125,7 @@ func (d *Driver) mount(ctx context.Context, address string) error {
 		}, d.options.rest...)
 		if err = d.system.Mount(ctx, d.cfg.Path, o, d.options.attributes); !errors.Is(err, syscall.EPROTONOSUPPORT) {
 			if err == nil {
-				d.recordMount()
+				d.records().Add(d.Mount())
 			}
 			return err
 		}

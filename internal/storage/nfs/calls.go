@@ -3,6 +3,7 @@ package nfs
 import (
 	"context"
 	"io"
+	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -59,13 +60,18 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 	return d.callMounted(ctx, func() (storage.Capacity, error) { return d.files.Capacity(ctx) })
 }
 
-// File implements storage.Driver.
-func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	if err := d.Activate(ctx); err != nil {
-		return "", "", err
-	}
-	return d.files.File(ctx, volid)
+// Lookup implements storage.Driver.
+func (d *Driver) Lookup(ctx context.Context, volid string) (storage.Format, error) {
+	return d.callMounted(ctx, func() (storage.Format, error) { return d.files.Lookup(ctx, volid) })
 }
+
+// Attach implements storage.Driver.
+func (d *Driver) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
+	return d.callMounted(ctx, func() (storage.Attachment, error) { return d.files.Attach(ctx, volid) })
+}
+
+// Detach implements storage.Driver. The mount belongs to the storage, not to a volume.
+func (d *Driver) Detach(context.Context, string, time.Time) error { return nil }
 
 // CheckUnused implements storage.UseChecker.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {

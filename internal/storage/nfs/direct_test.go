@@ -66,7 +66,7 @@ func TestUnresponsiveServerTimesOutAsUnreachable(t *testing.T) {
 	nfs3test.Stop(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	_, _, err = d.File(ctx, v.ID)
+	_, err = d.Attach(ctx, v.ID)
 	if !errors.Is(err, storage.ErrUnreachable) {
 		t.Errorf("File: %v", err)
 	}
@@ -165,7 +165,7 @@ func TestImageWithForeignBackingFileIsRejected(t *testing.T) {
 		{"../101/base-101-disk-0.raw", "raw", "qemu-img rebase -u"},
 	} {
 		id := make(tc.backing, tc.format)
-		if _, _, err := d.File(t.Context(), id); !errors.Is(err, storage.ErrUnavailable) ||
+		if _, err := d.Attach(t.Context(), id); !errors.Is(err, storage.ErrUnavailable) ||
 			!strings.Contains(err.Error(), tc.want) {
 			t.Errorf("%s as %s: %v, want %q", tc.backing, tc.format, err, tc.want)
 		}
@@ -173,7 +173,7 @@ func TestImageWithForeignBackingFileIsRejected(t *testing.T) {
 			t.Errorf("%s as %s: a snapshot was made", tc.backing, tc.format)
 		}
 	}
-	if _, _, err := d.File(t.Context(), make(url+strings.TrimPrefix(base.ID, "store:"), "raw")); err != nil {
+	if _, err := d.Attach(t.Context(), make(url+strings.TrimPrefix(base.ID, "store:"), "raw")); err != nil {
 		t.Errorf("a clone: %v", err)
 	}
 }
@@ -247,7 +247,7 @@ func TestBaseIsNotDeletedDuringClone(t *testing.T) {
 		})
 		wg.Wait()
 		if cloned == nil {
-			if _, _, err := d.File(t.Context(), clone.ID); err != nil || deleted == nil {
+			if _, err := d.Attach(t.Context(), clone.ID); err != nil || deleted == nil {
 				t.Fatalf("a clone exists although its base does not: %v, %v", deleted, err)
 			}
 			if err := d.Delete(t.Context(), clone.ID); err != nil {

@@ -91,7 +91,7 @@ func TestABaseKeepsItsClonesWhenTheServerGetsAnotherAddress(t *testing.T) {
 	c := clone(t, d, v)
 	d.cfg.Server = "127.0.0.2"
 	wantInUse(t, d.Delete(t.Context(), v.ID))
-	if _, _, err := d.File(t.Context(), c.ID); err == nil || !strings.Contains(err.Error(), "qemu-img rebase -u") {
+	if _, err := d.Attach(t.Context(), c.ID); err == nil || !strings.Contains(err.Error(), "qemu-img rebase -u") {
 		t.Errorf("File: %v", err)
 	}
 }
@@ -102,7 +102,7 @@ func TestInterruptedBaseDeletionIsRecovered(t *testing.T) {
 	v := base(t, d)
 	c := clone(t, d, v)
 	beginDelete(t, d, v)
-	if _, _, err := d.File(t.Context(), c.ID); err != nil {
+	if _, err := d.Attach(t.Context(), c.ID); err != nil {
 		t.Errorf("an earlier clone: %v", err)
 	}
 	if err := d.Delete(t.Context(), c.ID); err != nil {

@@ -10,6 +10,7 @@ import (
 	"net/url"
 	"os/exec"
 	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -154,18 +155,27 @@ func (d *Direct) statAndCheckChain(ctx context.Context, volid, path string, v *s
 	})
 }
 
-// File returns the URL that QEMU opens, after checking which other files the image refers to.
-func (d *Direct) File(ctx context.Context, volid string) (file string, format storage.Format, err error) {
+// Lookup implements storage.Driver.
+func (d *Direct) Lookup(ctx context.Context, volid string) (storage.Format, error) {
+	a, err := d.Attach(ctx, volid) // which acquires nothing
+	return a.Format, err
+}
+
+// Attach implements storage.Driver. It checks which other files the image refers to.
+func (d *Direct) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
 	path, v, err := d.layout.ParseOpenable(volid)
 	if err != nil {
-		return "", "", err
+		return storage.Attachment{}, err
 	}
 	err = d.withConn(ctx, func(f *nfs3.FS) error { return d.checkChain(ctx, f, volid, path, v.Format) })
 	if err != nil {
-		return "", "", err
+		return storage.Attachment{}, err
 	}
-	return d.url(path), v.Format, nil
+	return storage.Attachment{Kind: storage.KindClient, Path: d.url(path), Format: v.Format}, nil
 }
+
+// Detach implements storage.Driver. The connection belongs to QEMU, and ends with it.
+func (d *Direct) Detach(context.Context, string, time.Time) error { return nil }
 
 // qemuImg runs qemu-img as the user nobody, because the server or a compromised QEMU can rewrite a header after
 // checkChain has read it.

@@ -45,11 +45,11 @@ func TestAGuestsQEMUWritesACloneAndReadsItsBase(t *testing.T) {
 
 func guest(t *testing.T, d storage.Driver, volid, command string) {
 	t.Helper()
-	path, format, err := d.File(t.Context(), volid)
+	attached, err := d.Attach(t.Context(), volid)
 	if err != nil {
 		t.Fatal(err)
 	}
-	image, err := json.Marshal(map[string]any{"driver": format, "file": qemu.ImageFile(path)})
+	image, err := json.Marshal(map[string]any{"driver": attached.Format, "file": qemu.ImageFile(attached.Path)})
 	if err != nil {
 		t.Fatal(err)
 	}

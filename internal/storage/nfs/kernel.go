@@ -8,15 +8,13 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/moby/sys/mountinfo"
-
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage/mount"
 )
 
 // system abstracts the node's kernel and network, for tests.
 type system interface {
-	// Mounts returns the mount table. It touches no mount, so it does not block on an unresponsive server.
-	Mounts() ([]*mountinfo.Info, error)
+	mount.Kernel
 	// Resolve returns a server's address.
 	Resolve(ctx context.Context, server string) (string, error)
 	// Ping checks that the NFS server at an address such as "10.0.0.9:2049" responds.
@@ -24,15 +22,9 @@ type system interface {
 	// Mount blocks for as long as the kernel waits for the server, and mounts nothing once ctx has ended. It returns
 	// unix.EXDEV if something is mounted there, and unix.EWOULDBLOCK if another mount is in progress.
 	Mount(ctx context.Context, path string, o []sys.FileSystemOption, attributes int) error
-	// Unmount blocks until cached data is written back. It returns unix.EBUSY if a file is open.
-	Unmount(path string) error
 }
 
-type kernel struct{}
-
-func (kernel) Mounts() ([]*mountinfo.Info, error) {
-	return mountinfo.GetMounts(nil)
-}
+type kernel struct{ mount.Host }
 
 func (kernel) Resolve(ctx context.Context, server string) (string, error) {
 	if net.ParseIP(server) != nil {
@@ -56,15 +48,15 @@ func (kernel) Mount(ctx context.Context, path string, o []sys.FileSystemOption, 
 		return err
 	}
 	defer at.Close()
-	mount, err := sys.CreateMount("nfs4", o, attributes)
+	created, err := sys.CreateMount("nfs4", o, attributes)
 	if err != nil {
 		return err
 	}
-	defer mount.Close()
+	defer created.Close()
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	return sys.AttachMount(mount, at)
+	return sys.AttachMount(created, at)
 }
 
 // makeMountPoint, unlike os.MkdirAll, does not stat an existing path, which could block.

@@ -38,9 +38,10 @@ func TestAMigrationKeepsTheClustersThatTheSourceAppends(t *testing.T) {
 				v = testutil.Value(d.Clone(ctx, base.ID, storage.Allocation{VMID: 101}))(t)
 			}
 			disk := tt.disk
-			path, format, err := d.File(ctx, v.ID)
+			image, err := d.Attach(ctx, v.ID)
 			testutil.Must(t, err)
-			disk.Volume, disk.Path, disk.Format, disk.WError, disk.RError = v.ID, path, format, "stop", "stop"
+			disk.Volume, disk.Path, disk.Format, disk.WError, disk.RError = v.ID, image.Path, image.Format, "stop",
+				"stop"
 
 			source := startQEMU(t, disk, false)
 			testutil.Must(t, source.Continue(ctx))

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/moby/sys/mountinfo"
+
+	"sauh.dev/sauh/internal/storage/mount"
 )
 
 // mountEntry is a line of /proc/self/mountinfo.
@@ -34,10 +36,9 @@ func (m mountEntry) address() string {
 
 // mountedOn returns the topmost mount on a path.
 func mountedOn(table []*mountinfo.Info, where string) (m mountEntry, found bool) {
-	for _, entry := range table {
-		if entry.Mountpoint == where {
-			m, found = mountEntry{entry.FSType, entry.Source, strings.Split(entry.VFSOptions, ",")}, true
-		}
+	entry := mount.Topmost(table, where)
+	if entry == nil {
+		return m, false
 	}
-	return m, found
+	return mountEntry{entry.FSType, entry.Source, strings.Split(entry.VFSOptions, ",")}, true
 }

@@ -5,7 +5,7 @@ import (
 	"syscall"
 	"testing"
 
-	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/mount"
 )
 
 // recordingDriver returns a driver with the default mount point that records its mounts.
@@ -54,13 +54,12 @@ func TestOnlyOwnUnusedMountsAreUnmounted(t *testing.T) {
 		if tc.busy {
 			f.inUse = syscall.EBUSY
 		}
-		var keep []*Driver
+		var keep []mount.Mount
 		if tc.named {
-			keep = append(keep, d)
+			keep = append(keep, d.Mount())
 		}
 		for range 2 { // idempotent
-			if err := unmountUnused(t.Context(), f, recordDir, new(storage.BlockedCalls),
-				keep); (err != nil) != tc.busy {
+			if err := d.records().UnmountUnused(t.Context(), keep); (err != nil) != tc.busy {
 				t.Errorf("%s: %v", name, err)
 			}
 		}

@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/storage/mount"
 )
 
 // Config is one NFS storage, as storage.cfg describes it.
@@ -43,9 +44,7 @@ type Config struct {
 	// ContentOf distinguishes the volumes of containers from those of VMs. It may be nil.
 	ContentOf    storage.ContentOf
 	BlockedCalls *storage.BlockedCalls // as in package dir
-	// RecordDir is where this package records its mounts; it must be emptied at boot. If it is "", nothing is ever
-	// unmounted.
-	RecordDir string
+	RecordDir    string                // see mount.Records.Dir
 	// Files are passed to package dir. QEMU's built-in client does not preallocate.
 	Files dir.Options
 }
@@ -70,6 +69,7 @@ var (
 	_ storage.Sender       = (*Driver)(nil)
 	_ storage.FileStore    = (*Driver)(nil)
 	_ storage.SnippetStore = (*Driver)(nil)
+	_ mount.Mounter        = (*Driver)(nil)
 )
 
 var serverName = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?$`)

@@ -7,9 +7,8 @@ import (
 	"strings"
 )
 
-// BreakLock blocklists the holder of a volume's exclusive lock and removes the lock, if the holder is at one of the IP
-// addresses that fenced returns. It calls fenced after it has read the lock, so a node that rejoins keeps its new
-// locks. The next writer would break the lock too, but only when the holder's watch has timed out.
+// BreakLock implements storage.ClientTracker: Ceph blocklists the holder of an exclusive lock that is removed. The next
+// writer would break the lock too, but only when the holder's watch has timed out.
 func (d *Driver) BreakLock(ctx context.Context, volid string, fenced func() []string) error {
 	disk, err := d.imageName(volid)
 	if err != nil {

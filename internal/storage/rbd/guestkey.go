@@ -43,7 +43,7 @@ func (c cluster) admin() (cluster, bool) {
 	return c, c.user == adminUser
 }
 
-// GuestKey returns a key that can write only the image in file, a result of [Driver.File], and read only its parents.
+// GuestKey returns a key that can write only the image in file, a result of [Driver.Attach], and read only its parents.
 // It creates the user if necessary. The key is zero if the node may not create users: QEMU then needs the storage's
 // key. Errors: model.ErrUnavailable.
 func GuestKey(ctx context.Context, file string) (Key, error) {

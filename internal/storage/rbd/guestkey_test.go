@@ -27,9 +27,9 @@ type guestClient struct {
 
 func asGuest(t *testing.T, cfg rbd.Config, volid string) guestClient {
 	t.Helper()
-	file, _, err := open(t, cfg).File(t.Context(), volid)
+	image, err := open(t, cfg).Attach(t.Context(), volid)
 	testutil.Must(t, err)
-	key, err := rbd.GuestKey(t.Context(), file)
+	key, err := rbd.GuestKey(t.Context(), image.Path)
 	if err != nil || !strings.HasPrefix(key.User, "sauh.disk.") {
 		t.Fatalf("got user %q, %v", key.User, err)
 	}
@@ -190,7 +190,7 @@ func TestGuestKeyIsRefusedForForgedCloneParent(t *testing.T) {
 	}
 	base := testutil.Value(d.MakeBase(t.Context(), "store:vm-100-disk-0"))(t)
 	clone := testutil.Value(d.Clone(t.Context(), base.ID, storage.Allocation{VMID: 101}))(t)
-	file, _, err := d.File(t.Context(), "store:vm-102-disk-0")
+	image, err := d.Attach(t.Context(), "store:vm-102-disk-0")
 	testutil.Must(t, err)
 
 	// Guest 102 gets the parent entry of the real clone.
@@ -206,6 +206,6 @@ func TestGuestKeyIsRefusedForForgedCloneParent(t *testing.T) {
 	if info := output(t, "rbd", "-c", cfg.Conf, "info", g.spec("vm-102-disk-0")); !strings.Contains(info, "parent:") {
 		t.Fatalf("the image has no parent:\n%s", info)
 	}
-	_, err = rbd.GuestKey(t.Context(), file)
+	_, err = rbd.GuestKey(t.Context(), image.Path)
 	testutil.WantErrorWith(t, err, model.ErrUnavailable, "no such clone")
 }

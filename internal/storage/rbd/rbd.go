@@ -52,16 +52,17 @@ type Driver struct {
 }
 
 var (
-	_ storage.Driver       = (*Driver)(nil)
-	_ storage.UseChecker   = (*Driver)(nil)
-	_ storage.Snapshotter  = (*Driver)(nil)
-	_ storage.Resizer      = (*Driver)(nil)
-	_ storage.Cloner       = (*Driver)(nil)
-	_ storage.Copier       = (*Driver)(nil)
-	_ storage.Sender       = (*Driver)(nil)
-	_ storage.Formatter    = (*Driver)(nil)
-	_ storage.WriteChecker = (*Driver)(nil)
-	_ storage.Fileless     = (*Driver)(nil)
+	_ storage.Driver        = (*Driver)(nil)
+	_ storage.UseChecker    = (*Driver)(nil)
+	_ storage.Snapshotter   = (*Driver)(nil)
+	_ storage.Resizer       = (*Driver)(nil)
+	_ storage.Cloner        = (*Driver)(nil)
+	_ storage.Copier        = (*Driver)(nil)
+	_ storage.Sender        = (*Driver)(nil)
+	_ storage.Formatter     = (*Driver)(nil)
+	_ storage.WriteChecker  = (*Driver)(nil)
+	_ storage.Fileless      = (*Driver)(nil)
+	_ storage.ClientTracker = (*Driver)(nil)
 )
 
 var (
@@ -214,17 +215,26 @@ func (d *Driver) checkSpace(ctx context.Context, size int64) error {
 	return err
 }
 
-// File returns what QEMU and qemu-img open.
-func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
+// Lookup implements storage.Driver.
+func (d *Driver) Lookup(ctx context.Context, volid string) (storage.Format, error) {
+	a, err := d.Attach(ctx, volid) // which acquires nothing
+	return a.Format, err
+}
+
+// Attach implements storage.Driver.
+func (d *Driver) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
 	disk, err := d.imageName(volid)
 	if err != nil {
-		return "", "", err
+		return storage.Attachment{}, err
 	}
 	if _, err := d.info(ctx, disk); err != nil {
-		return "", "", err
+		return storage.Attachment{}, err
 	}
-	return d.image(disk, "").file(), storage.Raw, nil
+	return storage.Attachment{Kind: storage.KindClient, Path: d.image(disk, "").file(), Format: storage.Raw}, nil
 }
+
+// Detach implements storage.Driver. The connection belongs to QEMU, and ends with it.
+func (d *Driver) Detach(context.Context, string, time.Time) error { return nil }
 
 // Identity implements storage.Identifier.
 func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
@@ -248,7 +258,7 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 	return d.checkNoClones(ctx, volid, disk)
 }
 
-// Watched reports whether an image has a watcher, as it does while a healthy client has it open for writing.
+// Watched implements storage.ClientTracker. It looks for an RBD watcher.
 func (d *Driver) Watched(ctx context.Context, volid string) (bool, error) {
 	disk, err := d.imageName(volid)
 	if err == nil {

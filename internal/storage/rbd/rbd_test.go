@@ -351,7 +351,7 @@ func TestAnImageIsCopiedSeveralTimesAtOnce(t *testing.T) {
 	}
 	output(t, "rbd", "bench", "--io-type", "write", "--io-size", "4M", "--io-total", "64M",
 		cfg.Pool+"/"+cfg.Namespace+"/vm-100-disk-0", "-c", cfg.Conf)
-	file, _, err := d.File(t.Context(), v.ID)
+	image, err := d.Attach(t.Context(), v.ID)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -360,7 +360,7 @@ func TestAnImageIsCopiedSeveralTimesAtOnce(t *testing.T) {
 		d := open(t, cfg) // the Sauh node agent also creates a driver for each use
 		wg.Go(func() {
 			if _, err := d.Copy(t.Context(), storage.Allocation{VMID: id}, storage.Source{
-				File: file, Format: storage.Raw, Size: v.Size,
+				File: image.Path, Format: storage.Raw, Size: v.Size,
 			}); err != nil {
 				t.Errorf("for guest %s: %v", id, err)
 			}

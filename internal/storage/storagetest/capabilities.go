@@ -33,11 +33,11 @@ func driverWith[T any](t *testing.T, s Setup) (storage.Driver, T) {
 // "" otherwise.
 func qemuIO(t *testing.T, d storage.Driver, volid string, command string) (failed string) {
 	t.Helper()
-	path, f, err := d.File(t.Context(), volid)
+	image, err := d.Attach(t.Context(), volid)
 	if err != nil {
 		t.Fatal(err)
 	}
-	args := []string{"-f", string(f), "-c", command, path}
+	args := []string{"-f", string(image.Format), "-c", command, image.Path}
 	if strings.HasPrefix(command, "read") { // a base may refuse to be opened for writing
 		args = append([]string{"-r"}, args...)
 	}
@@ -156,9 +156,9 @@ func openSnapshots(t *testing.T, s Setup) {
 		t.Run(string(f), func(t *testing.T) {
 			d, snaps, id, by := snapshottable(t, s, f)
 			noError(t, snaps.Snapshot(t.Context(), id, "before"))
-			path, _, err := d.File(t.Context(), id)
+			image, err := d.Attach(t.Context(), id)
 			noError(t, err)
-			release := open(t, path, f)
+			release := open(t, image.Path, f)
 			defer release()
 			if names, err := snaps.Snapshots(t.Context(), id); err != nil || len(names) != 1 {
 				t.Errorf("Snapshots of an open image: %v, %v", names, err)
@@ -324,9 +324,9 @@ func copyingSnapshots(t *testing.T, s Setup) {
 			fill(t, d, id, "1")
 			noError(t, snaps.Snapshot(ctx, id, "one"))
 			fill(t, d, id, "2")
-			path, _, err := d.File(ctx, id)
+			image, err := d.Attach(ctx, id)
 			noError(t, err)
-			defer open(t, path, f)()
+			defer open(t, image.Path, f)()
 			if !s.Unmounted {
 				now, release, err := capable.Source(ctx, id, "")
 				noError(t, err)

@@ -95,7 +95,7 @@ func wantFile(t *testing.T, d storage.Driver, v storage.Volume, content []byte) 
 	if v.Content == storage.Import {
 		file, err = d.(storage.FileStore).FileToImport(t.Context(), v.ID)
 	} else {
-		file, _, err = d.File(t.Context(), v.ID)
+		file = attach(t, d, v.ID).Path
 	}
 	noError(t, err)
 	if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", "-f", "raw", "-F", "raw", want,

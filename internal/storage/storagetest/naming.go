@@ -18,7 +18,7 @@ func naming(t *testing.T, s Setup) {
 	var announced string
 	v, err := d.Allocate(storage.WithNameRecorder(t.Context(), func(volid string) error {
 		announced = volid
-		if _, _, err := d.File(t.Context(), volid); !errors.Is(err, storage.ErrNotFound) {
+		if _, err := d.Attach(t.Context(), volid); !errors.Is(err, storage.ErrNotFound) {
 			t.Errorf("%s when it is announced: got %v, want ErrNotFound", volid, err)
 		}
 		return nil

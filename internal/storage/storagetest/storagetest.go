@@ -17,6 +17,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -47,6 +48,8 @@ type Setup struct {
 	// Deactivate deactivates the volume at a path, as `lvchange -an`, `zfs unmount` or `umount` do, and fails while the
 	// volume is open. It is nil if volumes need no activation.
 	Deactivate func(path string) error
+	// Detaches says that Detach removes the path of a volume.
+	Detaches bool
 	// Parallel means that the storages from New are independent of each other.
 	Parallel bool
 	// Thick says that volumes reserve their space.
@@ -114,7 +117,9 @@ func Run(t *testing.T, s Setup) {
 		{"ASnapshotIsCopiedWhileTheGuestWrites", copyingSnapshots},
 		{"VolumeIsSentToAnotherNodeUnchanged", sending},
 		{"TruncatedStreamLeavesNothing", sendingBroken},
-		{"FileActivatesInactiveVolume", activating},
+		{"AttachActivatesInactiveVolume", activating},
+		{"AttachmentHasItsKind", attachmentKind},
+		{"DetachSparesUsersAndKeepsData", detaching},
 		{"UploadIsVerifiedAndStored", uploads},
 		{"DownloadIsVerifiedAndStored", downloads},
 		{"DamagedTransferLeavesNothing", damagedTransfers},
@@ -195,8 +200,8 @@ func lifecycle(t *testing.T, s Setup) {
 			if diff := cmp.Diff([]storage.Volume{v}, vs); diff != "" {
 				t.Errorf("List (-allocated +listed):\n%s", diff)
 			}
-			if _, got, err := d.File(t.Context(), v.ID); err != nil || got != f {
-				t.Errorf("File: format %s, error %v", got, err)
+			if got, err := d.Lookup(t.Context(), v.ID); err != nil || got != f {
+				t.Errorf("Lookup: format %s, error %v", got, err)
 			}
 			if err := d.Delete(t.Context(), v.ID); err != nil {
 				t.Fatal(err)
@@ -274,8 +279,10 @@ func invalidNames(t *testing.T, s Setup) {
 		"store:100/vm-100-disk-0.raw/x", "store:0100/vm-0100-disk-0.raw", "store:100/vm-100-a\x00.raw",
 		"store:100/.sauh-part-1",
 	} {
-		_, _, err := d.File(t.Context(), id)
-		wantErr(t, "File "+strconv.Quote(id), err, model.ErrInvalid)
+		_, err := d.Attach(t.Context(), id)
+		wantErr(t, "Attach "+strconv.Quote(id), err, model.ErrInvalid)
+		_, err = d.Lookup(t.Context(), id)
+		wantErr(t, "Lookup "+strconv.Quote(id), err, model.ErrInvalid)
 		wantErr(t, "Delete "+strconv.Quote(id), d.Delete(t.Context(), id), model.ErrInvalid)
 	}
 }
@@ -283,8 +290,11 @@ func invalidNames(t *testing.T, s Setup) {
 func notFound(t *testing.T, s Setup) {
 	d := newDriver(t, s)
 	id := s.id(guest, "disk-7", storage.Raw)
-	_, _, err := d.File(t.Context(), id)
-	wantErr(t, "File", err, storage.ErrNotFound)
+	_, err := d.Attach(t.Context(), id)
+	wantErr(t, "Attach", err, storage.ErrNotFound)
+	_, err = d.Lookup(t.Context(), id)
+	wantErr(t, "Lookup", err, storage.ErrNotFound)
+	noError(t, d.Detach(t.Context(), id, time.Now()))
 	wantErr(t, "Delete", d.Delete(t.Context(), id), storage.ErrNotFound)
 	_, err = d.Import(t.Context(), storage.Allocation{VMID: guest}, filepath.Join(t.TempDir(), "none.raw"))
 	wantErr(t, "Import", err, storage.ErrNotFound)
@@ -365,17 +375,17 @@ func inUse(t *testing.T, s Setup) {
 		t.Run(string(f), func(t *testing.T) {
 			d := newDriver(t, s)
 			v := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: units.MiB})
-			path, _, err := d.File(t.Context(), v.ID)
+			image, err := d.Attach(t.Context(), v.ID)
 			if err != nil {
 				t.Fatal(err)
 			}
-			release := open(t, path, f)
+			release := open(t, image.Path, f)
 			checker, checks := d.(storage.UseChecker)
 			if checks {
 				wantErr(t, "CheckUnused of an open image", checker.CheckUnused(t.Context(), v.ID), storage.ErrInUse)
 			}
 			wantErr(t, "Delete of an open image", d.Delete(t.Context(), v.ID), storage.ErrInUse)
-			_, err = d.Import(t.Context(), storage.Allocation{VMID: guest}, path)
+			_, err = d.Import(t.Context(), storage.Allocation{VMID: guest}, image.Path)
 			wantErr(t, "Import of an open image", err, storage.ErrInUse)
 			release()
 			if checks {
@@ -446,12 +456,12 @@ func importing(t *testing.T, s Setup) {
 				if v.Size != 2*units.MiB || v.Format != f {
 					t.Errorf("got %+v", v)
 				}
-				path, _, err := d.File(t.Context(), v.ID)
+				image, err := d.Attach(t.Context(), v.ID)
 				if err != nil {
 					t.Fatal(err)
 				}
 				out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", "-f", "raw", "-F", string(f), src,
-					path).CombinedOutput()
+					image.Path).CombinedOutput()
 				if err != nil {
 					t.Errorf("the volume differs from %s: %s", file, out)
 				}
@@ -600,9 +610,11 @@ func missingStorage(t *testing.T, s Setup) {
 	wantErr(t, "List", err, storage.ErrUnavailable)
 	_, err = d.Capacity(ctx)
 	wantErr(t, "Capacity", err, storage.ErrUnavailable)
-	_, _, err = d.File(ctx, id)
-	wantErr(t, "File", err, storage.ErrUnavailable)
-	wantErr(t, "File", err, storage.ErrUnreachable)
+	_, err = d.Attach(ctx, id)
+	wantErr(t, "Attach", err, storage.ErrUnavailable)
+	wantErr(t, "Attach", err, storage.ErrUnreachable)
+	_, err = d.Lookup(ctx, id)
+	wantErr(t, "Lookup", err, storage.ErrUnreachable)
 	wantErr(t, "Delete", d.Delete(ctx, id), storage.ErrUnavailable)
 }
 

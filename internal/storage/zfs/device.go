@@ -73,10 +73,8 @@ func isFinalDevice(ctx context.Context, path, name string) (bool, error) {
 // open returns the device of a zvol. udev's link to it may be late, stale or missing (see DESIGN.md), so the devices
 // are also searched directly.
 func (z zvols) open(ctx context.Context, x dataset) (string, error) {
-	if x.keyUnavailable {
-		return "", model.Errorf(storage.ErrUnavailable,
-			"volume %s:%s is encrypted and its key is not loaded: run `zfs load-key %s`",
-			z.cfg.Name, z.nameOf(x), x.name)
+	if err := z.checkKey(x); err != nil {
+		return "", err
 	}
 	link := filepath.Join(z.devices, x.name)
 	began := time.Now()
@@ -104,6 +102,15 @@ func (z zvols) open(ctx context.Context, x dataset) (string, error) {
 				"`zfs get volmode %s` does not report none", z.cfg.Name, z.nameOf(x), err, x.name)
 		}
 	}
+}
+
+// checkKey rejects an encrypted volume whose key is not loaded.
+func (d *Driver) checkKey(x dataset) error {
+	if !x.keyUnavailable {
+		return nil
+	}
+	return model.Errorf(storage.ErrUnavailable,
+		"volume %s:%s is encrypted and its key is not loaded: run `zfs load-key %s`", d.cfg.Name, d.nameOf(x), x.name)
 }
 
 // poolsLocked reports whether [sys.OpenDisk] gave up waiting for the global pool lock.

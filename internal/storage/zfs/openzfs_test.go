@@ -409,17 +409,17 @@ func TestZvolWithoutUdevLinkIsFound(t *testing.T) {
 	}
 	d := driver(t, Config{Name: "store", Pool: newDataset(t)})
 	newDisk(t, d)
-	named, _, err := d.File(t.Context(), disk)
-	must(t, err, os.Remove(named))
-	device, _, err := d.File(t.Context(), disk)
-	if err != nil || device == named {
-		t.Fatalf("got %s, %v", device, err)
+	image, err := d.Attach(t.Context(), disk)
+	must(t, err, os.Remove(image.Path))
+	attached, err := d.Attach(t.Context(), disk)
+	if err != nil || attached.Path == image.Path {
+		t.Fatalf("got %s, %v", attached.Path, err)
 	}
-	if is, err := zvolAt(t.Context(), device); err != nil || is != d.fullName("vm-100-disk-0") {
-		t.Errorf("%s is %s, %v", device, is, err)
+	if is, err := zvolAt(t.Context(), attached.Path); err != nil || is != d.fullName("vm-100-disk-0") {
+		t.Errorf("%s is %s, %v", attached.Path, is, err)
 	}
-	testutil.Eventually(t, "udev has created "+named, func() bool {
-		_, err := os.Stat(named)
+	testutil.Eventually(t, "udev has created "+image.Path, func() bool {
+		_, err := os.Stat(image.Path)
 		return err == nil
 	})
 }

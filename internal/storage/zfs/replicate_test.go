@@ -18,11 +18,11 @@ import (
 // qemuIO runs a qemu-io command on a volume.
 func qemuIO(t *testing.T, d *Driver, volid, command string) error {
 	t.Helper()
-	path, _, err := d.File(t.Context(), volid)
+	image, err := d.Attach(t.Context(), volid)
 	if err != nil {
 		t.Fatal(err)
 	}
-	args := []string{"-f", "raw", "-c", command, path}
+	args := []string{"-f", "raw", "-c", command, image.Path}
 	if strings.HasPrefix(command, "read") {
 		args = append([]string{"-r"}, args...)
 	}

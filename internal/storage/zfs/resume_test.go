@@ -223,7 +223,7 @@ func TestEncryptedVolumeIsSentRaw(t *testing.T) {
 	}), secondNode(t), t.Context()
 	newDisk(t, source)
 	must(t, source.Snapshot(ctx, disk, "one"), replicate(t, source, target, disk, "", "one"))
-	if _, _, err := target.File(ctx, disk); !errors.Is(err, storage.ErrUnavailable) ||
+	if _, err := target.Attach(ctx, disk); !errors.Is(err, storage.ErrUnavailable) ||
 		!strings.Contains(err.Error(), "zfs load-key") {
 		t.Errorf("a replica without its key: %v", err)
 	}

@@ -21,7 +21,7 @@ func TestStalledZFSFuseDaemonIsResumed(t *testing.T) {
 	for range 2 {
 		v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: units.MiB})
 		must(t, err)
-		_, _, err = d.File(t.Context(), v.ID)
+		_, err = d.Attach(t.Context(), v.ID)
 		must(t, err)
 		mounted = append(mounted, v.ID)
 	}
@@ -32,6 +32,6 @@ func TestStalledZFSFuseDaemonIsResumed(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	_, _, err := d.File(ctx, mounted[0]) // TestMain runs ResolveStalls
+	_, err := d.Attach(ctx, mounted[0]) // TestMain runs ResolveStalls
 	must(t, err)
 }

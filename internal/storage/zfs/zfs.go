@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -159,18 +160,44 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 	})
 }
 
-// File implements storage.Driver. It mounts the dataset if necessary.
-func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
+// Lookup implements storage.Driver.
+func (d *Driver) Lookup(ctx context.Context, volid string) (storage.Format, error) {
 	name, err := d.datasetName(volid)
 	if err != nil {
-		return "", "", err
+		return "", err
 	}
-	path, err := d.query(ctx, d.cfg.BlockedCalls, "file", func() (string, error) { return d.open(ctx, name) })
-	if err != nil {
-		return "", "", err
-	}
-	return path, storage.Raw, nil
+	return d.query(ctx, d.cfg.BlockedCalls, "lookup", func() (storage.Format, error) {
+		x, err := d.find(ctx, name)
+		if err != nil {
+			return "", err
+		}
+		return storage.Raw, d.checkKey(x)
+	})
 }
+
+// Attach implements storage.Driver. It mounts a dataset of zfs-fuse if necessary.
+func (d *Driver) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
+	name, err := d.datasetName(volid)
+	if err != nil {
+		return storage.Attachment{}, err
+	}
+	return d.query(ctx, d.cfg.BlockedCalls, "attach", func() (a storage.Attachment, err error) {
+		x, err := d.find(ctx, name)
+		if err != nil {
+			return a, err
+		}
+		a = storage.Attachment{Kind: storage.KindFile, Format: storage.Raw}
+		if x.zvol {
+			a.Kind = storage.KindDevice
+		}
+		a.Path, err = d.layoutOf(x).open(ctx, x)
+		return a, err
+	})
+}
+
+// Detach implements storage.Driver. A zvol has its device as long as it exists. A dataset of zfs-fuse stays mounted,
+// because an unmount blocks all ZFS commands of the node; see unmount.go.
+func (d *Driver) Detach(context.Context, string, time.Time) error { return nil }
 
 // open makes a volume accessible and returns its path.
 func (d *Driver) open(ctx context.Context, name string) (string, error) {

@@ -76,7 +76,7 @@ func TestHungPoolDoesNotBlockCallers(t *testing.T) {
 	for name, call := range map[string]func(context.Context) error{
 		"List":     func(ctx context.Context) error { _, err := d.List(ctx); return err },
 		"Capacity": func(ctx context.Context) error { _, err := d.Capacity(ctx); return err },
-		"File":     func(ctx context.Context) error { _, _, err := d.File(ctx, v.ID); return err },
+		"Attach":   func(ctx context.Context) error { _, err := d.Attach(ctx, v.ID); return err },
 		"Allocate": func(ctx context.Context) error {
 			_, err := d.Allocate(ctx, storage.Allocation{VMID: 100, Size: units.MiB})
 			return err
@@ -108,7 +108,7 @@ func TestVolumesSurviveDaemonRestart(t *testing.T) {
 	}
 	must(t, zfsFuse.Kill())
 	_, _ = zfsFuse.Wait()
-	if _, _, err := d.File(ctx, ids[0]); !errors.Is(err, storage.ErrUnreachable) ||
+	if _, err := d.Attach(ctx, ids[0]); !errors.Is(err, storage.ErrUnreachable) ||
 		!strings.Contains(err.Error(), "the zfs-fuse daemon is not running") {
 		t.Errorf("without the daemon: %v", err)
 	}

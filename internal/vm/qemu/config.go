@@ -181,10 +181,11 @@ func (d *Disk) resolve(ctx context.Context, c pveconf.Disk, r Resolver) error {
 		d.Path, d.Format = c.Volume, formatByName(c.Volume)
 		d.NoTray = c.CDROM && lacksTray(c.Volume)
 	default:
-		var err error
-		if d.Path, d.Format, err = r.File(ctx, c.Volume); err != nil {
+		image, err := r.Attach(ctx, c.Volume)
+		if err != nil {
 			return fmt.Errorf("%s: %w", c.Key, err)
 		}
+		d.Path, d.Format = image.Path, image.Format
 		// The guest controls the first bytes of a raw volume. Opened as qcow2, they could make QEMU open arbitrary
 		// backing files.
 		if c.Format != "" && c.Format != string(d.Format) {

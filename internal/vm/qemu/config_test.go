@@ -19,16 +19,16 @@ import (
 // node1 is a Resolver that derives its results from names only.
 type node1 struct{}
 
-func (node1) File(_ context.Context, volid string) (string, storage.Format, error) {
+func (node1) Attach(_ context.Context, volid string) (storage.Attachment, error) {
 	name, ok := strings.CutPrefix(volid, "nas:")
 	if !ok {
-		return "", "", model.Errorf(model.ErrNotFound, "volume %s does not exist", volid)
+		return storage.Attachment{}, model.Errorf(model.ErrNotFound, "volume %s does not exist", volid)
 	}
 	f := storage.Raw
 	if strings.HasSuffix(name, ".qcow2") {
 		f = storage.QCOW2
 	}
-	return "/srv/nas/images/" + name, f, nil
+	return storage.Attachment{Kind: storage.KindFile, Path: "/srv/nas/images/" + name, Format: f}, nil
 }
 
 func (node1) Direct(path string) bool { return !strings.Contains(path, "fuse") }

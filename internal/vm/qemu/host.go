@@ -12,8 +12,8 @@ import (
 
 // Resolver supplies the node-specific information needed to turn a configuration into a Spec.
 type Resolver interface {
-	// File returns the path and the format of a volume; see storage.Driver.File.
-	File(ctx context.Context, volid string) (path string, f storage.Format, err error)
+	// Attach makes a volume accessible on this node; see storage.Driver.Attach.
+	Attach(ctx context.Context, volid string) (storage.Attachment, error)
 	// Direct reports whether the file at path can be opened with O_DIRECT; see ProbeDirect.
 	Direct(path string) bool
 	// Machine returns the versioned machine type for name; see ResolveMachine.

@@ -103,19 +103,19 @@ type thisNode struct {
 	dir string
 }
 
-func (n thisNode) File(_ context.Context, volid string) (string, storage.Format, error) {
+func (n thisNode) Attach(_ context.Context, volid string) (storage.Attachment, error) {
 	path, format := filepath.Join(n.dir, filepath.Base(volid)), storage.Raw
 	if strings.HasSuffix(path, ".qcow2") {
 		format = storage.QCOW2
 	}
 	if _, err := os.Stat(path); err == nil {
-		return path, format, nil
+		return storage.Attachment{Kind: storage.KindFile, Path: path, Format: format}, nil
 	}
 	out, err := exec.Command("qemu-img", "create", "-q", "-f", string(format), path, "16M").CombinedOutput()
 	if err != nil {
-		return "", "", errors.New(string(out))
+		return storage.Attachment{}, errors.New(string(out))
 	}
-	return path, format, nil
+	return storage.Attachment{Kind: storage.KindFile, Path: path, Format: format}, nil
 }
 
 func (thisNode) Direct(path string) bool   { return ProbeDirect(path) }

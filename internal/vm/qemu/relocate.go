@@ -60,10 +60,11 @@ func relocateDisks(ctx context.Context, disks []Disk, r Resolver) ([]Disk, error
 			return nil, model.Errorf(model.ErrUnavailable, "%s uses the local file %s, which is not on a storage",
 				d.ID, d.Volume)
 		}
-		var err error
-		if d.Path, d.Format, err = r.File(ctx, d.Volume); err != nil {
+		image, err := r.Attach(ctx, d.Volume)
+		if err != nil {
 			return nil, fmt.Errorf("%s: %w", d.ID, err)
 		}
+		d.Path, d.Format = image.Path, image.Format
 		d.StaleLength = d.GrowsOnNFS()
 		d.Direct = d.Direct && r.Direct(d.Path)
 		if d.AIO == "io_uring" && !r.Host().IOURing {

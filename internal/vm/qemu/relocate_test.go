@@ -15,9 +15,10 @@ import (
 // node2 finds the same volumes as node1 at another place, where O_DIRECT does not work.
 type node2 struct{ node1 }
 
-func (node2) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	path, f, err := node1{}.File(ctx, volid)
-	return strings.Replace(path, "/srv/nas", "/mnt/fuse", 1), f, err
+func (node2) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
+	a, err := node1{}.Attach(ctx, volid)
+	a.Path = strings.Replace(a.Path, "/srv/nas", "/mnt/fuse", 1)
+	return a, err
 }
 
 func runningSpec(t *testing.T) Spec {
@@ -82,8 +83,10 @@ type nfsResolver struct {
 	format storage.Format
 }
 
-func (n nfsResolver) File(context.Context, string) (string, storage.Format, error) {
-	return "nfs://10.0.0.9/vms/disk?uid=0&gid=0", n.format, nil
+func (n nfsResolver) Attach(context.Context, string) (storage.Attachment, error) {
+	return storage.Attachment{
+		Kind: storage.KindClient, Path: "nfs://10.0.0.9/vms/disk?uid=0&gid=0", Format: n.format,
+	}, nil
 }
 
 func TestRelocateSetsStaleLengthOnlyForWritableQCOW2OnNFS(t *testing.T) {

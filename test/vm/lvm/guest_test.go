@@ -3,10 +3,12 @@
 package lvm
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"strings"
 	"testing"
+	"time"
 
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
@@ -48,9 +50,9 @@ func guestDisk(t *testing.T, d storage.Driver) (volid, path string) {
 	t.Helper()
 	v, err := d.Import(t.Context(), storage.Allocation{VMID: 100}, nested.Image(t))
 	must(t, err)
-	path, _, err = d.File(t.Context(), v.ID)
+	image, err := d.Attach(t.Context(), v.ID)
 	must(t, err)
-	return v.ID, path
+	return v.ID, image.Path
 }
 
 func TestAGuestRunsFromVolumesOfLVM(t *testing.T) {
@@ -70,7 +72,7 @@ func TestAGuestRunsFromVolumesOfLVM(t *testing.T) {
 		nested.MustHave(t, path, g.Acknowledged())
 
 		must(t, snapshots.Rollback(t.Context(), volid, "one"))
-		path, _, err = d.File(t.Context(), volid)
+		_, err = d.Attach(t.Context(), volid)
 		must(t, err)
 		nested.MustHave(t, path, before)
 		g = nested.Start(t, path)
@@ -81,10 +83,17 @@ func TestAGuestRunsFromVolumesOfLVM(t *testing.T) {
 	t.Run("Thick", func(t *testing.T) {
 		d, err := lvm.New(lvm.Config{Name: "thick", Group: "pve"})
 		must(t, err)
-		_, path := guestDisk(t, d)
+		volid, path := guestDisk(t, d)
 		g := nested.Start(t, path)
-		g.More(t, 200)
+		g.More(t, 100)
+		if err := d.Detach(t.Context(), volid, time.Now()); !errors.Is(err, storage.ErrInUse) {
+			t.Errorf("Detach while the guest runs: %v", err)
+		}
+		g.More(t, 100)
 		g.Stop(t)
+		must(t, d.Detach(t.Context(), volid, time.Now()))
+		_, err = d.Attach(t.Context(), volid)
+		must(t, err)
 		nested.MustHave(t, path, g.Acknowledged())
 	})
 }

@@ -42,7 +42,7 @@ func TestChangesOfAnotherNodeAreVisibleAtOnce(t *testing.T) {
 	if err := one.Delete(t.Context(), ids[0]); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := two.File(t.Context(), ids[0]); !errors.Is(err, storage.ErrNotFound) {
+	if _, err := two.Attach(t.Context(), ids[0]); !errors.Is(err, storage.ErrNotFound) {
 		t.Errorf("a deleted volume: %v", err)
 	}
 }
@@ -85,11 +85,11 @@ func TestConcurrentMountsMountOnce(t *testing.T) {
 // image opens a volume as a guest's disk.
 func image(t *testing.T, d storage.Driver, volid string) *os.File {
 	t.Helper()
-	path, _, err := d.File(t.Context(), volid)
+	image, err := d.Attach(t.Context(), volid)
 	if err != nil {
 		t.Fatal(err)
 	}
-	f, err := os.OpenFile(path, os.O_RDWR|syscall.O_DIRECT|syscall.O_DSYNC, 0)
+	f, err := os.OpenFile(image.Path, os.O_RDWR|syscall.O_DIRECT|syscall.O_DSYNC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -23,9 +23,9 @@ func TestGuestStallsDuringServerOutageAndLosesNothing(t *testing.T) {
 	d := open(t, newExport(t), "port="+l.port)
 	v, err := d.Import(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw}, nested.Image(t))
 	must(t, err)
-	disk, _, err := d.File(t.Context(), v.ID)
+	image, err := d.Attach(t.Context(), v.ID)
 	must(t, err)
-	g := nested.Start(t, disk)
+	g := nested.Start(t, image.Path)
 	t.Logf("the guest writes after %v", g.More(t, 1))
 	off := func() { must(t, stopServer()) }
 	on := func() { must(t, errors.Join(exportAll(), runServer())) }
@@ -53,5 +53,5 @@ func TestGuestStallsDuringServerOutageAndLosesNothing(t *testing.T) {
 	}
 	g.More(t, 100)
 	g.Stop(t)
-	nested.MustHave(t, disk, g.Acknowledged())
+	nested.MustHave(t, image.Path, g.Acknowledged())
 }

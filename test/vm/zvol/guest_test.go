@@ -48,9 +48,9 @@ func otherNode(t *testing.T) *zfs.Driver {
 
 func file(t *testing.T, d storage.Driver, volid string) (path string) {
 	t.Helper()
-	path, _, err := d.File(t.Context(), volid)
+	image, err := d.Attach(t.Context(), volid)
 	must(t, err)
-	return path
+	return image.Path
 }
 
 // replicate advances the other node's replica from one snapshot to the next.

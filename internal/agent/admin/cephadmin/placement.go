@@ -252,7 +252,7 @@ func (c *Service) CephDistribution(ctx context.Context, volid string) ([]ceph.Sh
 	if err != nil {
 		return nil, err
 	}
-	if _, _, err := d.File(ctx, volid); err != nil {
+	if _, err := d.Lookup(ctx, volid); err != nil {
 		return nil, err
 	}
 	objects, err := objectsOf(ctx, set.All[i], storage.BaseName(volid))

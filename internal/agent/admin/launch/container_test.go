@@ -44,10 +44,9 @@ func TestClonedContainersShareNoIdentityOrCredentials(t *testing.T) {
 		if !strings.Contains(volume, "base-") {
 			t.Errorf("%s is not a linked clone", volume)
 		}
-		var image lxc.Image
-		var err error
-		image.Path, image.Format, err = testutil.Value(f.Member.Storages.Cached())(t).File(t.Context(), volume)
+		a, err := testutil.Value(f.Member.Storages.Cached())(t).Attach(t.Context(), volume)
 		testutil.Must(t, err)
+		image := lxc.Image{Path: a.Path, Format: a.Format}
 		names := []string{"/etc/machine-id", "/etc/ssh/ssh_host_ed25519_key", "/etc/shadow", dropIn}
 		files := map[string]string{}
 		testutil.Must(t, lxc.WithVolume(t.Context(), t.TempDir(), image, lxc.VolumeOptions{ReadOnly: true},

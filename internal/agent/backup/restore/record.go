@@ -164,8 +164,8 @@ func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) 
 		if err != nil {
 			return err
 		}
-		path, format, err := drv.File(ctx, created.ID)
-		v.id, v.file = created.ID, backup.Volume{Path: path, Format: string(format)}
+		image, err := drv.Attach(ctx, created.ID)
+		v.id, v.file = created.ID, backup.Volume{Path: image.Path, Format: string(image.Format)}
 		return err
 	}
 	return model.Errorf(model.ErrExists, "storage %s has no free volume name for guest %s", v.storage, j.VMID)

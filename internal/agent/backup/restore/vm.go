@@ -150,7 +150,7 @@ func (s vms) planMedium(ctx context.Context, j *job, d pveconf.Disk) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
 	defer cancel()
-	if _, _, err := j.storages.File(ctx, d.Volume); !errors.Is(err, storage.ErrNotFound) {
+	if _, err := j.storages.Lookup(ctx, d.Volume); !errors.Is(err, storage.ErrNotFound) {
 		return nil // an unavailable storage may come back
 	}
 	j.warn("%s: %s does not exist on node %s, so the drive is empty", d.Key, d.Volume, s.Node)

@@ -336,7 +336,7 @@ func (b *guestBackup) manifest(ctx context.Context) (backup.Manifest, error) {
 	for _, d := range b.conf.BackupDisks() {
 		b.logf("including %s", d)
 		if _, isVolume := state.VolumeStorage(d.Volume); isVolume {
-			_, format, err := set.File(ctx, d.Volume)
+			format, err := set.Lookup(ctx, d.Volume)
 			if err != nil {
 				return m, fmt.Errorf("%s: %w", d.Key, err)
 			}

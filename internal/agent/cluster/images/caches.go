@@ -12,7 +12,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/storage/nfs"
 )
 
 // cache is a storage on which this node can keep copies of catalog images.
@@ -32,7 +31,7 @@ func (s *Service) caches(ctx context.Context, kinds ...string) ([]cache, error) 
 	for _, st := range set.All {
 		d, _ := set.Driver(st.ID) // nil if this node cannot use it
 		_, keepsFiles := d.(storage.FileStore)
-		_, unmounted := d.(*nfs.Direct) // QEMU's built-in NFS client, from which nothing can be imported
+		_, unmounted := d.(storage.Fileless) // nothing can be imported from it
 		allows := func(kind string) bool { return slices.Contains(st.Content, catalog.Content(kind)) }
 		switch {
 		case !keepsFiles || unmounted || !slices.ContainsFunc(kinds, allows):

@@ -39,7 +39,7 @@ func TestATemplateIsUploadedListedResolvedAndDeleted(t *testing.T) {
 		_, err := set.TemplateFile(t.Context(), other)
 		testutil.WantErrorWith(t, err, model.ErrInvalid, other)
 	}
-	_, _, err := set.File(t.Context(), volid)
+	_, err := set.Lookup(t.Context(), volid)
 	testutil.WantErrorWith(t, err, model.ErrInvalid, "not a disk")
 	testutil.WantErrorWith(t, set.Accepts("nas", storage.RootDir), model.ErrInvalid, "--content vztmpl,rootdir")
 	testutil.Must(t, n.Run(stores.DeleteVolume(t.Context(), volid)))

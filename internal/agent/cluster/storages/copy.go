@@ -82,7 +82,7 @@ func (s *Files) planCopy(ctx context.Context, r api.VolumeCopy) (*volumeCopy, er
 	if _, isDisk := pveconf.OwnerOf(r.Volume); !isDisk || storage.IsMedia(r.Volume) {
 		return nil, model.Invalidf("volume", "%s is not a disk volume; only those can be copied", r.Volume)
 	}
-	if _, _, err := set.File(ctx, r.Volume); err != nil {
+	if _, err := set.Lookup(ctx, r.Volume); err != nil {
 		return nil, err
 	}
 	if r.TargetNode != set.Node {
@@ -122,7 +122,7 @@ func (s Set) checkVacant(ctx context.Context, volid string) error {
 	if _, err := s.Driver(name); err != nil {
 		return err
 	}
-	_, _, err := s.File(ctx, volid)
+	_, err := s.Lookup(ctx, volid)
 	switch {
 	case err == nil:
 		return model.Errorf(model.ErrExists, "volume %s already exists on %s; delete it first, or choose another name",

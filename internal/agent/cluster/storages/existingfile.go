@@ -11,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/storage/nfs"
 )
 
 // DownloadExisting handles a download request whose target file already exists. As in Proxmox VE, it succeeds without a
@@ -51,9 +50,14 @@ func (s *Files) uploadExisting(ctx context.Context, name string, f storage.File,
 	})
 }
 
+// contentComparer is a driver that compares a file itself, because the node cannot open it.
+type contentComparer interface {
+	HasContent(ctx context.Context, f storage.File, r io.Reader) (bool, error)
+}
+
 func (s *Files) hasContent(ctx context.Context, name string, f storage.File, r io.Reader) (same bool, err error) {
 	if d, _ := s.Storages.Driver(name); d != nil { // s.read below reports the error
-		if unmounted, ok := d.(*nfs.Direct); ok {
+		if unmounted, ok := d.(contentComparer); ok {
 			return unmounted.HasContent(ctx, f, r)
 		}
 	}

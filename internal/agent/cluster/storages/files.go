@@ -18,7 +18,6 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/fetch"
-	"sauh.dev/sauh/internal/storage/nfs"
 )
 
 // FilesDeps are the dependencies of [Files].
@@ -234,7 +233,7 @@ func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
 		return "", err
 	}
 	// the driver itself rejects import images
-	if _, unmounted := d.(*nfs.Direct); unmounted && !storage.IsImport(image) {
+	if storage.Lockless(d) && !storage.IsImport(image) {
 		return "", model.Invalidf("import-from", "%s is on a server that this node does not mount, "+
 			"so concurrent writes by a guest cannot be detected; clone its guest, or export the disk to a file first "+
 			"with `sauh vm disk export`", image)

@@ -14,20 +14,19 @@ import (
 )
 
 // CheckCD returns an error if this node cannot put an image into a CD drive. The image is a volume or a path.
-func (s Set) CheckCD(ctx context.Context, image string) (err error) {
-	path := image
+func (s Set) CheckCD(ctx context.Context, image string) error {
 	switch {
 	case image == "none" || image == "cdrom":
 		return nil
 	case !filepath.IsAbs(image):
-		// A result that is not a path is a remote image, which the driver has already checked.
-		if path, _, err = s.File(ctx, image); err != nil || !filepath.IsAbs(path) {
-			return err
-		}
+		_, err := s.Lookup(ctx, image)
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
-	_, err = storage.CallOrAbandon(ctx, func() (os.FileInfo, error) { return os.Stat(path) }, func(cause error) error {
+	_, err := storage.CallOrAbandon(ctx, func() (os.FileInfo, error) {
+		return os.Stat(image)
+	}, func(cause error) error {
 		return storage.Unreachablef("%s is unreachable: %v", image, cause)
 	})
 	if errors.Is(err, fs.ErrNotExist) {

@@ -25,7 +25,7 @@ func (s Set) Holds(ctx context.Context, volid string) (bool, error) {
 			return false, nil
 		}
 	}
-	if _, _, err = d.File(ctx, volid); errors.Is(err, storage.ErrNotFound) {
+	if _, err = d.Lookup(ctx, volid); errors.Is(err, storage.ErrNotFound) {
 		return false, nil
 	}
 	return err == nil, err

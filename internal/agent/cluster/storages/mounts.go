@@ -7,7 +7,8 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/host/wait"
-	"sauh.dev/sauh/internal/storage/nfs"
+	"sauh.dev/sauh/internal/storage/drivers"
+	"sauh.dev/sauh/internal/storage/mount"
 )
 
 // MountInterval is how often a node checks the mounts of its storages.
@@ -44,21 +45,22 @@ func (s *Service) unmountFormer(ctx context.Context) error {
 	if err != nil {
 		return nil //nolint:nilerr // with an unparsable file, keep all mounts
 	}
-	var keep []*nfs.Driver
+	var keep []mount.Mount
 	for _, x := range set.All {
 		x.Disable = false // a disabled storage keeps its mount
-		if x.Type != "nfs" || !x.OnNode(s.Node) {
+		if !drivers.Mounts(x.Type) || !x.OnNode(s.Node) {
 			continue
 		}
 		d, err := openStorage(x, s.Node, set.local)
 		if err != nil {
 			return nil //nolint:nilerr // with an invalid storage, keep all mounts
 		}
-		if d, ok := d.(*nfs.Driver); ok {
-			keep = append(keep, d)
+		if d, ok := d.(mount.Mounter); ok {
+			keep = append(keep, d.Mount())
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
-	return nfs.UnmountUnused(ctx, set.local.mounts, &set.local.blocked, keep)
+	records := mount.Records{Dir: s.local.mounts, Kernel: mount.Host{}, BlockedCalls: &s.local.blocked}
+	return records.UnmountUnused(ctx, keep)
 }

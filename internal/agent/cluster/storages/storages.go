@@ -24,10 +24,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
-	"sauh.dev/sauh/internal/storage/lvm"
-	"sauh.dev/sauh/internal/storage/nfs"
-	"sauh.dev/sauh/internal/storage/rbd"
-	"sauh.dev/sauh/internal/storage/zfs"
+	"sauh.dev/sauh/internal/storage/drivers"
+	"sauh.dev/sauh/internal/storage/mount"
 )
 
 const (
@@ -45,7 +43,7 @@ type Deps struct {
 	Tasks   *task.List
 	// Profile is the cluster's lease timing, which lengthens the timeouts on slow machines.
 	Profile lease.Params
-	// Mounts is the directory that records which exports the agent has mounted.
+	// Mounts is the directory that records which storages the agent has mounted.
 	Mounts string
 	// Seen is the directory that records which directory storages the node has used. If it is "", the node creates no
 	// storage directories.
@@ -113,10 +111,9 @@ type storageLocal struct {
 	timeout time.Duration
 	witness func() bool       // whether this node is a witness, which only votes; nil means no
 	cache   *storecache.Cache // may be nil
-	nfs     struct {
-		once  sync.Once
-		known bool
-	}
+
+	attachments storage.Attachments
+	fileSystems sync.Map // the func() bool of hasFileSystem, by type
 }
 
 func (l *storageLocal) isWitness() bool { return l != nil && l.witness != nil && l.witness() }
@@ -126,10 +123,11 @@ func (s Set) Uses(x pveconf.Storage) bool { return x.OnNode(s.Node) && !s.local.
 
 func (s *Service) uses(x pveconf.Storage) bool { return Set{Node: s.Node, local: &s.local}.Uses(x) }
 
-// mountsNFS reports whether this node's kernel has an NFS client. It checks only once, because that may load a module.
-func (l *storageLocal) mountsNFS() bool {
-	l.nfs.once.Do(func() { l.nfs.known = sys.KnowsFileSystem("nfs4") })
-	return l.nfs.known
+// hasFileSystem reports whether this node's kernel can mount a type. It checks each only once, because that may load a
+// module.
+func (l *storageLocal) hasFileSystem(name string) bool {
+	check, _ := l.fileSystems.LoadOrStore(name, sync.OnceValue(func() bool { return sys.KnowsFileSystem(name) }))
+	return check.(func() bool)()
 }
 
 // Place returns the location that a health probe needs to find a storage on this node: the one from storage.Probed, or
@@ -146,7 +144,7 @@ func (s *Service) Place(x pveconf.Storage) string {
 // Activate mounts a storage that needs it, such as NFS, and does nothing for others.
 func (s *Service) Activate(ctx context.Context, name string) error {
 	d, _ := s.Driver(name) // if the storage cannot be opened, its health probe reports that
-	if mounted, ok := d.(interface{ Activate(context.Context) error }); ok {
+	if mounted, ok := d.(mount.Mounter); ok {
 		return mounted.Activate(ctx)
 	}
 	return nil
@@ -239,35 +237,15 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 	if err := checkUsable(s, node, local); err != nil {
 		return nil, err
 	}
-	switch s.Type {
-	case pveconf.TypeKopia:
+	if s.Type == pveconf.TypeKopia {
 		return nil, backupsOnlyError(s)
-	case "dir":
-		return openDirectory(s, local, adding)
-	case "nfs":
-		return nfs.Open(nfs.Config{
-			Name: s.ID, Server: s.Server, Export: s.Export, Path: s.Path, Options: s.Options, Client: s.Client,
-			LateWrites: s.LateWrites, Content: s.Content,
-			BlockedCalls: &local.blocked, RecordDir: local.mounts, Files: fileOptions(s), ContentOf: local.contentOf,
-		}, local.mountsNFS)
-	case "zfspool":
-		return zfs.New(zfs.Config{
-			Name: s.ID, Node: node, Pool: s.Pool, Blocksize: s.Blocksize, Sparse: s.Sparse, Content: s.Content,
-			ContentOf: local.contentOf, Reserved: local.reserved, BlockedCalls: &local.blocked, Locks: &local.locks,
-		})
-	case "lvm", "lvmthin":
-		return lvm.New(lvm.Config{
-			Name: s.ID, Group: s.Group, Node: node, ThinPool: s.ThinPool, SafeRemove: s.SafeRemove, Content: s.Content,
-			ContentOf: local.contentOf, Reserved: local.reserved, BlockedCalls: &local.blocked,
-		})
-	case TypeRBD:
-		return rbd.New(rbd.Config{
-			Name: s.ID, Pool: s.Pool, Namespace: s.Namespace, User: CephUser(s, node), MonHost: s.Monitors,
-			LateWrites: s.LateWrites, Content: s.Content,
-			ContentOf: local.contentOf, Locks: &local.locks,
-		})
 	}
-	return nil, model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: type %q has no driver", s.ID, s.Type)
+	return drivers.Open(s, drivers.Node{
+		Name: node, ContentOf: local.contentOf, Reserved: local.reserved, BlockedCalls: &local.blocked,
+		Locks: &local.locks, Attachments: &local.attachments, MountRecords: local.mounts,
+		HasFileSystem: local.hasFileSystem, Files: fileOptions(s), CephUser: CephUser(s, node),
+		Directory: func() dir.Config { return directoryConfig(s, local, adding) },
+	})
 }
 
 func openDirectory(s pveconf.Storage, local *storageLocal, adding bool) (*dir.Driver, error) {
@@ -446,8 +424,8 @@ func pathOf(ctx context.Context, d storage.Driver, volid string) (string, error)
 	if k, ok := d.(storage.FileStore); ok && (storage.IsImport(volid) || storage.IsTemplate(volid)) {
 		return k.FileToImport(ctx, volid)
 	}
-	path, _, err := d.File(ctx, volid)
-	return path, err
+	image, err := d.Attach(ctx, volid)
+	return image.Path, err
 }
 
 // checkReachable rejects a storage that no node could use, or that this node should use but cannot reach or, for a
@@ -639,22 +617,36 @@ func editedStorages(old []byte, f func([]pveconf.Storage) ([]pveconf.Storage, er
 	return next, err
 }
 
-// File returns the path that a guest opens for a volume, and its format.
-func (s Set) File(ctx context.Context, volid string) (string, storage.Format, error) {
+// Lookup is storage.Driver.Lookup on the volume's storage, within the set's timeout.
+func (s Set) Lookup(ctx context.Context, volid string) (storage.Format, error) {
 	if format, ok := s.assumed[volid]; ok {
-		return os.DevNull, format, nil
+		return format, nil
 	}
+	return s.onVolume(ctx, volid, storage.Driver.Lookup)
+}
+
+// Attach is storage.Driver.Attach on the volume's storage, within the set's timeout.
+func (s Set) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
+	if format, ok := s.assumed[volid]; ok {
+		return storage.Attachment{Kind: storage.KindDevice, Path: os.DevNull, Format: format}, nil
+	}
+	return s.onVolume(ctx, volid, storage.Driver.Attach)
+}
+
+func (s Set) onVolume[T any](
+	ctx context.Context, volid string, call func(storage.Driver, context.Context, string) (T, error),
+) (none T, err error) {
 	name, ok := state.VolumeStorage(volid)
 	if !ok {
-		return "", "", model.Invalidf("volume", "%q is not a valid volume ID", volid)
+		return none, model.Invalidf("volume", "%q is not a valid volume ID", volid)
 	}
 	d, err := s.Driver(name)
 	if err != nil {
-		return "", "", err
+		return none, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
-	return d.File(ctx, volid)
+	return call(d, ctx, volid)
 }
 
 // Shared reports whether a storage exists and is shared between the nodes.

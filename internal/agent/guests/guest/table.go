@@ -32,6 +32,8 @@ type TableDeps struct {
 	// After is called once a process has exited and is cleaned up. Its context is cancelled when the agent (the
 	// per-node daemon) stops.
 	After func(ctx context.Context, id model.VMID)
+	// Detach, if not nil, is called after that with the process's disks. Only [Table.Release] waits for it.
+	Detach func(ctx context.Context, id model.VMID, disks []Disk)
 }
 
 // Table tracks the guests that run on this node.
@@ -183,6 +185,10 @@ func (ps *Table) Add(id model.VMID, p *Process) {
 		case <-p.Done():
 		}
 		ps.handleExit(id, p)
+		if ps.Detach != nil {
+			disks := p.Info().Disks
+			ps.wg.Go(func() { ps.untilReleased(func(ctx context.Context) { ps.Detach(ctx, id, disks) }) })
+		}
 	})
 }
 
@@ -213,16 +219,21 @@ func (ps *Table) handleExit(id model.VMID, p *Process) {
 	default: // the worker checks all guests in its next pass anyway
 	}
 	ps.Changed()
-	afterCtx, cancelAfter := context.WithCancel(context.Background())
-	defer cancelAfter()
+	ps.untilReleased(func(ctx context.Context) { ps.After(ctx, id) })
+}
+
+// untilReleased calls f with a context that [Table.Release] cancels.
+func (ps *Table) untilReleased(f func(context.Context)) {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
 	ps.wg.Go(func() {
 		select {
 		case <-ps.stop:
-			cancelAfter()
-		case <-afterCtx.Done():
+			cancel()
+		case <-ctx.Done():
 		}
 	})
-	ps.After(afterCtx, id)
+	f(ctx)
 }
 
 // CheckAbsent returns an error if the guest has, or may have, a process or a guard registration on this node.

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
@@ -21,9 +23,13 @@ type VolumesDeps struct {
 	Store     store.Store
 	Storages  *storages.Service
 	Processes *Table
+	Locks     *Locks
+	Log       *slog.Logger
+	// DetachDelay is [DetachDelay], except in tests.
+	DetachDelay time.Duration
 }
 
-// Volumes deletes the volumes that this node's guests no longer use.
+// Volumes detaches and deletes the volumes that this node's guests no longer use.
 type Volumes struct{ VolumesDeps }
 
 // NewVolumes returns a new [Volumes].

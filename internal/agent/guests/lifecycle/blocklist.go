@@ -11,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/storage/rbd"
 )
 
 const (
@@ -86,7 +85,7 @@ func (c *blocklistRecovery) lostImage(ctx context.Context, p *guest.Process) (bo
 		if err != nil {
 			continue // the storage is no longer available on this node
 		}
-		images, ok := drv.(*rbd.Driver)
+		images, ok := drv.(storage.ClientTracker)
 		if !ok {
 			continue
 		}

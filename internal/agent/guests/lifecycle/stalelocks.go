@@ -11,10 +11,10 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/storage/rbd"
+	"sauh.dev/sauh/internal/storage"
 )
 
-// breakStaleLocks breaks the RBD locks that fenced nodes hold on a recovered guest's images, concurrently with its
+// breakStaleLocks breaks the locks that fenced nodes hold on a recovered guest's images, concurrently with its
 // start. It is only an optimization: if it fails, the guest's first write waits for up to 30 s. Call it only after the
 // guard (the node's self-fencing daemon) has accepted the guest, which proves that this node has not been fenced
 // itself.
@@ -29,7 +29,7 @@ func (s *Starter) breakStaleLocks(
 		}
 		name, _ := state.VolumeStorage(d.Volume)
 		driver, _ := set.Driver(name) // the start reports its error
-		if images, ok := driver.(*rbd.Driver); ok {
+		if images, ok := driver.(storage.ClientTracker); ok {
 			wg.Go(func() {
 				errs[i] = images.BreakLock(ctx, d.Volume, func() []string { return s.stillFenced(ctx, fenced) })
 			})

@@ -207,8 +207,8 @@ func (sp *Space) allocate(ctx context.Context, volume string, size int64) (strin
 	if err := sp.addImage(ctx, volume, "storage "+sp.storage, drv.Capacity, volumeInterval); err != nil {
 		return "", err
 	}
-	path, _, err := drv.File(ctx, v.ID)
-	return path, err
+	image, err := drv.Attach(ctx, v.ID)
+	return image.Path, err
 }
 
 func (s Scratch) capacity(context.Context) (storage.Capacity, error) {

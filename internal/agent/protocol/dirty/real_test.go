@@ -94,7 +94,7 @@ func newStorage(t *testing.T) *dir.Driver {
 
 func (r *fixture) boot() {
 	r.t.Helper()
-	path, format, err := r.local.File(r.t.Context(), r.volume)
+	image, err := r.local.Attach(r.t.Context(), r.volume)
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -109,7 +109,7 @@ func (r *fixture) boot() {
 		"-blockdev", "driver=null-co,read-zeroes=on,size=1048576,node-name=drive-sata0", "-device", "ahci,id=sata",
 		"-device", "ide-hd,bus=sata.0,drive=drive-sata0,id=sata0",
 		"-blockdev", fmt.Sprintf("driver=%s,node-name=drive-virtio0,discard=unmap,file.driver=file,file.filename=%s",
-			format, path),
+			image.Format, image.Path),
 		"-device", "virtio-blk-pci,drive=drive-virtio0,id=virtio0,iothread=io")...)
 	cmd.Stderr = os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -132,13 +132,13 @@ func (r *fixture) otherVolumeArgs() (board string, args []string) {
 		return "pc", nil
 	}
 	for _, v := range r.otherVolumes {
-		path, format, err := r.local.File(r.t.Context(), v)
+		image, err := r.local.Attach(r.t.Context(), v)
 		if err != nil {
 			r.t.Fatal(err)
 		}
 		d := r.diskOf(v)
 		args = append(args, "-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file.driver=file,file.filename=%s",
-			format, d.Node, path))
+			image.Format, d.Node, image.Path))
 		if d.Device != flash {
 			args = append(args, "-device", "virtio-blk-pci,drive="+d.Node+",id="+d.Device)
 		}
@@ -290,11 +290,11 @@ func (r *fixture) promotedImage() string {
 	if _, err := r.receiver().Adopt(r.t.Context(), r.job, []string{r.volume}); err != nil {
 		r.t.Fatal(err)
 	}
-	path, _, err := r.remote.File(r.t.Context(), r.volume)
+	image, err := r.remote.Attach(r.t.Context(), r.volume)
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	return path
+	return image.Path
 }
 
 func (r *fixture) wantPattern(image string, value, place int) {
@@ -331,11 +331,11 @@ func TestIncrementalSyncSendsOnlyChangesAndMatchesTheDisk(t *testing.T) {
 				t.Fatal(err)
 			}
 			_ = r.guest.cmd.Wait()
-			source, _, err := r.local.File(t.Context(), r.volume)
+			image, err := r.local.Attach(t.Context(), r.volume)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", source,
+			if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", image.Path,
 				r.promotedImage()).CombinedOutput(); err != nil {
 				t.Errorf("%s %v", out, err)
 			}
@@ -571,13 +571,13 @@ func TestImageOfAFailedNodeIsSetAsideUnchanged(t *testing.T) {
 			if err != nil || len(kept) != 1 || kept[0].Bytes != -1 {
 				t.Fatalf("%+v, %v", kept, err)
 			}
-			path, _, err := r.local.File(t.Context(), kept[0].Volume)
+			image, err := r.local.Attach(t.Context(), kept[0].Volume)
 			if err != nil {
 				t.Fatal(err)
 			}
-			r.wantPattern(path, 1, 0)
+			r.wantPattern(image.Path, 1, 0)
 		}
-		if _, _, err := r.local.File(t.Context(), r.volume); !errors.Is(err, storage.ErrNotFound) {
+		if _, err := r.local.Lookup(t.Context(), r.volume); !errors.Is(err, storage.ErrNotFound) {
 			t.Errorf("the old volume name: %v", err)
 		}
 	}

@@ -50,10 +50,10 @@ func (r *fixture) finish(mib int) {
 		r.t.Errorf("sent %d bytes, want at most %d MiB\n%q", r.sent, mib, r.log)
 	}
 	r.io("flush")
-	source, _, err := r.local.File(r.t.Context(), r.volume)
+	image, err := r.local.Attach(r.t.Context(), r.volume)
 	testutil.Must(r.t, err)
 	replica := r.promotedImage()
-	compare := exec.CommandContext(r.t.Context(), "qemu-img", "compare", "-U", source, replica)
+	compare := exec.CommandContext(r.t.Context(), "qemu-img", "compare", "-U", image.Path, replica)
 	if out, err := compare.CombinedOutput(); err != nil {
 		r.t.Errorf("the replica differs from the disk: %s", out)
 	}
@@ -193,9 +193,9 @@ func (r *fixture) failOver() (kept string) {
 	f := model.Failover{At: 7, Volumes: r.volumes()}
 	disks := testutil.Value(r.receiver().SetAside(r.t.Context(), f, false, r.t.Logf))(r.t)
 	r.receiver().Seed(r.t.Context(), disks, r.t.Errorf)
-	kept, _, err := r.remote.File(r.t.Context(), disks[0].Volume)
+	image, err := r.remote.Attach(r.t.Context(), disks[0].Volume)
 	testutil.Must(r.t, err)
-	return kept
+	return image.Path
 }
 
 func TestTheReverseSyncSendsOnlyTheDifferences(t *testing.T) {

@@ -23,7 +23,7 @@ func TestTPMStateIsReadWhileTheGuestIsPaused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	path, _, err := near.File(t.Context(), v.ID)
+	image, err := near.Attach(t.Context(), v.ID)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,8 +37,8 @@ func TestTPMStateIsReadWhileTheGuestIsPaused(t *testing.T) {
 		err := dirty.Snapshot(t.Context(), nil, []*dirty.State{state}, now, func(
 			begin func(context.Context) error,
 		) error {
-			return errors.Join(os.WriteFile(path, want, 0o600), begin(t.Context()),
-				os.WriteFile(path, bytes.Repeat([]byte{9}, size), 0o600))
+			return errors.Join(os.WriteFile(image.Path, want, 0o600), begin(t.Context()),
+				os.WriteFile(image.Path, bytes.Repeat([]byte{9}, size), 0o600))
 		})
 		var sent bytes.Buffer
 		err = errors.Join(err, state.SendSince(t.Context(), v.ID, "", now, &sent),

@@ -596,11 +596,11 @@ type blockDeviceStorage struct {
 	device string
 }
 
-func (d blockDeviceStorage) File(ctx context.Context, volume string) (string, storage.Format, error) {
-	if _, _, err := d.Driver.File(ctx, volume); err != nil {
-		return "", "", err
+func (d blockDeviceStorage) Attach(ctx context.Context, volume string) (storage.Attachment, error) {
+	if _, err := d.Lookup(ctx, volume); err != nil {
+		return storage.Attachment{}, err
 	}
-	return d.device, storage.Raw, nil
+	return storage.Attachment{Kind: storage.KindDevice, Path: d.device, Format: storage.Raw}, nil
 }
 
 func TestGuestHibernatesToABlockDevice(t *testing.T) {

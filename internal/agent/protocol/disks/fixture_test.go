@@ -152,11 +152,11 @@ func (b *fixture) conf(id model.VMID) *pveconf.Guest {
 func (b *fixture) path(volume string) (string, storage.Format) {
 	b.t.Helper()
 	name, _, _ := strings.Cut(volume, ":")
-	path, format, err := b.storages[name].File(b.t.Context(), volume)
+	image, err := b.storages[name].Attach(b.t.Context(), volume)
 	if err != nil {
 		b.t.Fatal(err)
 	}
-	return path, format
+	return image.Path, image.Format
 }
 
 // write fills the beginning of each disk with a byte, as the guest would.
@@ -367,9 +367,9 @@ func (r runningProcess) End(ctx context.Context) error {
 
 type resolver struct{ b *fixture }
 
-func (r resolver) File(ctx context.Context, volid string) (string, storage.Format, error) {
+func (r resolver) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
 	name, _, _ := strings.Cut(volid, ":")
-	return r.b.storages[name].File(ctx, volid)
+	return r.b.storages[name].Attach(ctx, volid)
 }
 
 func (r resolver) Direct(path string) bool { return qemu.ProbeDirect(path) }

@@ -196,7 +196,7 @@ func (s *Service) allocateLike(ctx context.Context, volume, to string, a storage
 	return drv.Allocate(ctx, a)
 }
 
-// file returns what QEMU opens for a volume.
+// file attaches a volume, and returns what QEMU opens.
 func (s *Service) file(ctx context.Context, volume string) (string, storage.Format, error) {
 	drv, err := s.Storage(storageOf(volume))
 	if err != nil {
@@ -204,5 +204,6 @@ func (s *Service) file(ctx context.Context, volume string) (string, storage.Form
 	}
 	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
 	defer cancel()
-	return drv.File(ctx, volume)
+	image, err := drv.Attach(ctx, volume)
+	return image.Path, image.Format, err
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -67,7 +66,7 @@ func (s *Service) allocateMemoryVolume(
 	if err != nil {
 		return pveconf.SavedMemory{}, fmt.Errorf("create the memory state volume: %w", err)
 	}
-	if path, _, err := drv.File(actx, v.ID); err == nil && !filepath.IsAbs(path) {
+	if image, err := drv.Attach(actx, v.ID); err == nil && image.Kind == storage.KindClient {
 		return pveconf.SavedMemory{}, errors.Join(s.delete(ctx, v.ID), model.Invalidf("vmstatestorage",
 			"storage %s is not file-based and cannot hold the memory state; specify another storage with "+
 				"vmstatestorage", where))

@@ -83,8 +83,8 @@ func (s *Service) imageOf(ctx context.Context, from qemu.Disk, v storage.Volume)
 	if err != nil {
 		return qemu.Disk{}, err
 	}
-	path, format, err := drv.File(ctx, v.ID)
-	return from.WithImage(v.ID, path, format), err
+	image, err := drv.Attach(ctx, v.ID)
+	return from.WithImage(v.ID, image.Path, image.Format), err
 }
 
 // mirrorPollInterval is how often a mirror's progress is read.

@@ -41,12 +41,13 @@ func (d Disks) CheckStorage(name string) error {
 	return set.Accepts(name, storage.RootDir)
 }
 
-func (d Disks) image(ctx context.Context, volume string) (img lxc.Image, err error) {
+func (d Disks) image(ctx context.Context, volume string) (lxc.Image, error) {
 	set, err := d.Storages.Cached()
-	if err == nil {
-		img.Path, img.Format, err = set.File(ctx, volume)
+	if err != nil {
+		return lxc.Image{}, err
 	}
-	return img, err
+	a, err := set.Attach(ctx, volume)
+	return lxc.Image{Path: a.Path, Format: a.Format}, err
 }
 
 // GrowFilesystem implements disks.Containers.

@@ -170,14 +170,14 @@ func resolveVolumes(ctx context.Context, s lxc.Spec, set storages.Set) error {
 		if m.Bind() {
 			continue
 		}
-		path, format, err := set.File(ctx, m.Volume)
+		image, err := set.Attach(ctx, m.Volume)
 		if errors.Is(err, storage.ErrNotFound) {
 			err = set.ExplainMissing(ctx, m.Volume, err)
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", m.Key, err)
 		}
-		s.Mounts[i].Image = lxc.Image{Path: path, Format: format}
+		s.Mounts[i].Image = lxc.Image{Path: image.Path, Format: image.Format}
 	}
 	return nil
 }

@@ -353,7 +353,7 @@ func (w *FileWriter) checkNewVolumes(ctx context.Context, id model.VMID, conf, w
 		if user := w.Editor.Volumes.UserOf(volume, id); user != "" {
 			return model.Errorf(model.ErrBusy, "volume %s is in use as %s", volume, user)
 		}
-		if _, _, err := set.File(ctx, volume); err != nil {
+		if _, err := set.Lookup(ctx, volume); err != nil {
 			return model.Errorf(model.ErrInvalid, "volume %s cannot be used: %v", volume, err)
 		}
 	}

@@ -85,9 +85,9 @@ func TestAContainerIsCreatedEditedAndDestroyed(t *testing.T) {
 	}
 	drv, err := n.Member.Storages.Driver("nas")
 	testutil.Must(t, err)
-	path, format, err := drv.File(t.Context(), c.Mounts[0].Volume)
+	attached, err := drv.Attach(t.Context(), c.Mounts[0].Volume)
 	testutil.Must(t, err)
-	image := lxc.Image{Path: path, Format: format}
+	image := lxc.Image{Path: attached.Path, Format: attached.Format}
 	testutil.Must(t,
 		lxc.WithVolume(t.Context(), t.TempDir(), image, lxc.VolumeOptions{ReadOnly: true}, func(root *os.File) error {
 			shadow, err := inroot.New(root).ReadFile("/etc/shadow", 4096)

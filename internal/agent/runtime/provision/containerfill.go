@@ -33,8 +33,8 @@ func (c *Creator) imageOf(ctx context.Context, v newVolume, vol storage.Volume) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
-	image.Path, image.Format, err = drv.File(ctx, vol.ID)
-	return image, err
+	a, err := drv.Attach(ctx, vol.ID)
+	return lxc.Image{Path: a.Path, Format: a.Format}, err
 }
 
 // format creates an empty file system on a volume that a container gets later.

@@ -224,7 +224,7 @@ func (c *Creator) planMount(
 	if _, unit := intendedBytes(size); err != nil && unit != nil { // the name of a volume
 		ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 		defer cancel()
-		if _, _, err := drv.File(ctx, m.Volume); err != nil {
+		if _, err := drv.Lookup(ctx, m.Volume); err != nil {
 			return nil, model.Invalidf(m.Key, "%v", err)
 		}
 		m.Props = c.sized(ctx, m.Disk)

@@ -159,7 +159,7 @@ func (c *Creator) planDisk(
 	if err != nil { // the name of a volume
 		ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 		defer cancel()
-		if _, _, err := drv.File(ctx, disk.Volume); err != nil {
+		if _, err := drv.Lookup(ctx, disk.Volume); err != nil {
 			return model.Invalidf(key, "%v", err)
 		}
 		return plan.Config.Set(key, c.withSize(ctx, withEFIType(ctx, drv, disk)))

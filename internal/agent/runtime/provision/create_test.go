@@ -218,9 +218,9 @@ func TestUEFIGuestGetsEFIDisk(t *testing.T) {
 	}
 	d, err := n.Member.Storages.Driver("nas")
 	testutil.Must(t, err)
-	path, _, err := d.File(t.Context(), "nas:100/vm-100-disk-0.raw")
+	image, err := d.Attach(t.Context(), "nas:100/vm-100-disk-0.raw")
 	testutil.Must(t, err)
-	if created, err := os.ReadFile(path); err != nil || !bytes.Equal(created, template) {
+	if created, err := os.ReadFile(image.Path); err != nil || !bytes.Equal(created, template) {
 		t.Errorf("the variables (%d bytes) differ from the firmware's template (%v)", len(created), err)
 	}
 }
@@ -525,9 +525,9 @@ func TestDestroyChangesNothingIfAnotherGuestUsesAVolume(t *testing.T) {
 		"also in use as virtio1 of guest 241 on n2; detach it there first")
 	wantIntact()
 	n.Delete(model.GuestConfigKey("n2", 241))
-	path, _, err := testutil.Value(n.Member.Storages.Driver("nas"))(t).File(t.Context(), volume)
+	image, err := testutil.Value(n.Member.Storages.Driver("nas"))(t).Attach(t.Context(), volume)
 	testutil.Must(t, err)
-	f, err := os.OpenFile(path, os.O_RDWR, 0)
+	f, err := os.OpenFile(image.Path, os.O_RDWR, 0)
 	testutil.Must(t, err)
 	testutil.Must(t, sys.TryLockRange(f, 100, 200)) // like an unknown QEMU process
 	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy,

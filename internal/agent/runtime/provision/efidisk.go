@@ -38,7 +38,7 @@ func isBlankEFIDisk(ctx context.Context, drv storage.Driver, volume string) bool
 	if src.Size < minEFIDisk || src.Size > maxEFIDisk {
 		return false
 	}
-	file, format, err := drv.File(ctx, volume)
+	image, err := drv.Attach(ctx, volume)
 	if err != nil {
 		return false
 	}
@@ -47,6 +47,6 @@ func isBlankEFIDisk(ctx context.Context, drv storage.Driver, volume string) bool
 		return false
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
-	content, err := qemu.ReadImage(ctx, file, format, filepath.Join(dir, "content"))
+	content, err := qemu.ReadImage(ctx, image.Path, image.Format, filepath.Join(dir, "content"))
 	return err == nil && len(content) == 0 // ReadImage omits trailing zeroes
 }

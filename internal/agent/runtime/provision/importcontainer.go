@@ -166,15 +166,15 @@ func (containerPlanner) checkContent(
 // checkUnmounted refuses a container with a raw image whose file system is mounted, such as by Proxmox VE.
 func checkUnmounted(ctx context.Context, conf *pveconf.Guest, set storages.Set) error {
 	for _, d := range conf.OwnDisks() {
-		path, format, err := set.File(ctx, d.Value)
-		if err != nil || format != storage.Raw || !filepath.IsAbs(path) {
+		image, err := set.Attach(ctx, d.Value)
+		if err != nil || image.Format != storage.Raw || image.Kind == storage.KindClient {
 			continue // the container's start reports a missing volume
 		}
-		fs, err := storage.CallOrAbandon(ctx, func() (superblock, error) { return readSuperblock(path) },
+		fs, err := storage.CallOrAbandon(ctx, func() (superblock, error) { return readSuperblock(image.Path) },
 			func(cause error) error { return cause })
 		if err == nil && fs.valid && fs.mounted {
 			return fmt.Errorf("%s: the file system in %s is mounted, or was not unmounted cleanly; stop the container "+
-				"that uses it, and run `e2fsck -p %s`", d.Key, d.Value, path)
+				"that uses it, and run `e2fsck -p %s`", d.Key, d.Value, image.Path)
 		}
 	}
 	return nil

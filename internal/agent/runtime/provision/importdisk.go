@@ -29,7 +29,7 @@ func (c *Creator) importImage(ctx context.Context, to storage.Driver, v newVolum
 	}
 	reader, readable := from.(storage.Copier)
 	writer, writable := to.(storage.Copier)
-	_, format, err := from.File(ctx, v.guestDisk)
+	format, err := from.Lookup(ctx, v.guestDisk)
 	if err != nil {
 		return storage.Volume{}, err
 	}

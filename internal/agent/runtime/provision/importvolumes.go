@@ -17,7 +17,6 @@ import (
 	"sauh.dev/sauh/internal/core/pveimport"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/storage/nfs"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -106,7 +105,7 @@ func (p *importPlan) checkReference(ctx context.Context, r pveimport.Reference) 
 			"directory with `qemu-img convert -p -f vmdk -O qcow2 %s %s.qcow2`", r.Volume, file,
 			strings.TrimSuffix(file, ".vmdk"))
 	}
-	_, _, err := p.set.File(ctx, r.Volume)
+	_, err := p.set.Lookup(ctx, r.Volume)
 	if owner, _ := pveconf.OwnerOf(r.Volume); r.Kind == pveimport.CloudInit && errors.Is(err, storage.ErrNotFound) &&
 		owner == p.id {
 		i := slices.IndexFunc(p.set.All, func(s pveconf.Storage) bool { return s.ID == name })
@@ -188,8 +187,7 @@ func (p *importPlan) checkUnused(ctx context.Context, r pveimport.Reference, drv
 		return nil
 	}
 	err := errors.New("its storage has no locks that this node can see")
-	_, lockless := drv.(*nfs.Direct)
-	if locks, ok := drv.(storage.UseChecker); ok && !lockless {
+	if locks, ok := drv.(storage.UseChecker); ok && !storage.Lockless(drv) {
 		err = locks.CheckUnused(ctx, r.Volume)
 	}
 	if errors.Is(err, storage.ErrInUse) {

@@ -74,7 +74,7 @@ func (g *Importer) checkDrives(ctx context.Context, id model.VMID, conf *pveconf
 		}
 		_, err := set.Driver(name)
 		if err == nil && !d.CloudInit() {
-			_, _, err = set.File(ctx, d.Volume)
+			_, err = set.Lookup(ctx, d.Volume)
 		}
 		if user := g.Volumes.UserOf(d.Volume, id); err == nil && user != "" && !d.CDROM {
 			err = fmt.Errorf("volume %s is also in use as %s", d.Volume, user)

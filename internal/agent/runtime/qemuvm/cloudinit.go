@@ -60,7 +60,7 @@ func EnsureCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, se
 	}
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
-	if _, _, err = drv.File(ctx, d.Volume); !errors.Is(err, storage.ErrNotFound) {
+	if _, err = drv.Lookup(ctx, d.Volume); !errors.Is(err, storage.ErrNotFound) {
 		return err
 	}
 	format := storage.Format(strings.TrimPrefix(path.Ext(d.Volume), "."))
@@ -89,11 +89,11 @@ func (s *Runtime) writeCloudInit(
 	if err != nil {
 		return nil, err
 	}
-	file, format, err := set.File(ctx, d.Volume)
+	attached, err := set.Attach(ctx, d.Volume)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.Key, err)
 	}
-	if err := qemu.WriteImage(ctx, file, format, image, s.CloudInitFile(id)); err != nil {
+	if err := qemu.WriteImage(ctx, attached.Path, attached.Format, image, s.CloudInitFile(id)); err != nil {
 		return nil, fmt.Errorf("%s: %w", d.Key, err)
 	}
 	return cloudinit.Settings(conf), nil
@@ -130,11 +130,11 @@ func (s *Runtime) ReadMedia(
 		if !d.ReadOnly {
 			continue
 		}
-		file, format, err := set.File(ctx, d.Volume)
+		image, err := set.Attach(ctx, d.Volume)
 		if err != nil {
 			return nil, err
 		}
-		if out[d.Volume], err = qemu.ReadImage(ctx, file, format, s.CloudInitFile(id)); err != nil {
+		if out[d.Volume], err = qemu.ReadImage(ctx, image.Path, image.Format, s.CloudInitFile(id)); err != nil {
 			return nil, err
 		}
 		if n := len(out[d.Volume]); n > cloudinit.DriveSize {

@@ -22,13 +22,13 @@ type Resolver struct {
 // CommonCPU implements qemu.Resolver.
 func (r Resolver) CommonCPU(accel string) []string { return r.Roster.CommonCPU(accel) }
 
-// File implements qemu.Resolver.
-func (r Resolver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	path, format, err := r.Set.File(ctx, volid)
+// Attach implements qemu.Resolver.
+func (r Resolver) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
+	a, err := r.Set.Attach(ctx, volid)
 	if errors.Is(err, storage.ErrNotFound) {
 		err = r.Set.ExplainMissing(ctx, volid, err)
 	}
-	return path, format, err
+	return a, err
 }
 
 // Direct implements qemu.Resolver.

@@ -32,7 +32,7 @@ func (m *Monitors) CommandLine(ctx context.Context, id model.VMID, snapshot stri
 	defer cancel()
 	if d, ok := CloudInitDrive(conf); ok {
 		// a clone's first start creates it
-		if _, _, err := set.File(ctx, d.Volume); errors.Is(err, storage.ErrNotFound) {
+		if _, err := set.Lookup(ctx, d.Volume); errors.Is(err, storage.ErrNotFound) {
 			if err := conf.Set(d.Key, EmptyDrive); err != nil {
 				return nil, err
 			}

@@ -57,11 +57,11 @@ func (a *Target) receiveChanges(r *http.Request) (string, error) {
 	} else if recorded, err := a.Leftovers.hasEntryWithoutSnapshot(id, volume); !recorded {
 		return "", errors.Join(err, model.Errorf(model.ErrConflict, "%s was not created by this migration", volume))
 	}
-	file, format, err := drv.File(ctx, volume)
+	attached, err := drv.Attach(ctx, volume)
 	if err != nil {
 		return "", err
 	}
-	image, err := nbd.OpenImage(ctx, file, string(format))
+	image, err := nbd.OpenImage(ctx, attached.Path, string(attached.Format))
 	if err == nil {
 		err = errors.Join(changes.Parts(r.Body, image.Apply), image.Close())
 	}

@@ -134,7 +134,7 @@ func (a *Target) checkContainer(ctx context.Context, r CheckRequest, set storage
 		}
 	}
 	for _, x := range confWithout(conf, r.Disks).OwnDisks() {
-		if _, _, err := set.File(ctx, x.Value); err != nil {
+		if _, err := set.Lookup(ctx, x.Value); err != nil {
 			return fmt.Errorf("%s: %w", x.Key, err)
 		}
 	}

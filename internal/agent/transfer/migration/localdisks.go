@@ -316,11 +316,11 @@ func (a *Target) allocateOne(
 	if err != nil || len(content) == 0 {
 		return v.ID, err
 	}
-	file, format, err := drv.File(ctx, v.ID)
+	image, err := drv.Attach(ctx, v.ID)
 	if err != nil {
 		return "", err
 	}
-	return v.ID, qemu.WriteImage(ctx, file, format, content, a.Runtime.CloudInitFile(id))
+	return v.ID, qemu.WriteImage(ctx, image.Path, image.Format, content, a.Runtime.CloudInitFile(id))
 }
 
 // recordLeftovers adds the disks that migrate with a guest to [Leftovers]. It is called before the migration, and again

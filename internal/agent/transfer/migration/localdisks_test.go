@@ -36,10 +36,10 @@ func TestLiveMigrationCopiesTheCloudInitContent(t *testing.T) {
 	drv := testutil.Value(n.Member.Storages.Driver("own"))(t)
 	write := func(id, text string) {
 		t.Helper()
-		file, format, err := drv.File(t.Context(), id)
+		image, err := drv.Attach(t.Context(), id)
 		testutil.Must(t, err)
 		testutil.Must(t,
-			qemu.WriteImage(t.Context(), file, format, []byte(text), filepath.Join(t.TempDir(), "passing")))
+			qemu.WriteImage(t.Context(), image.Path, image.Format, []byte(text), filepath.Join(t.TempDir(), "passing")))
 	}
 	testutil.Value(drv.Allocate(t.Context(), qemuvm.CloudInitVolume(100, storage.QCOW2)))(t)
 	userData := string(bytes.Repeat([]byte("user: ann\n"), 3000))

@@ -58,9 +58,9 @@ func TestIncomingGuestUsesItsRunningConfiguration(t *testing.T) {
 	}
 	args, err := os.ReadFile(filepath.Join(bin, "args"))
 	testutil.Must(t, err)
-	path, _, err := testutil.Value(n.Member.Storages.Driver("nas"))(t).File(t.Context(), volume)
+	image, err := testutil.Value(n.Member.Storages.Driver("nas"))(t).Attach(t.Context(), volume)
 	testutil.Must(t, err)
-	for _, want := range []string{"size=48M", "cpus=2,", path, "-incoming defer", "-S"} {
+	for _, want := range []string{"size=48M", "cpus=2,", image.Path, "-incoming defer", "-S"} {
 		if !strings.Contains(string(args), want) {
 			t.Errorf("QEMU was started without %s: %s", want, args)
 		}

@@ -134,9 +134,9 @@ func (s *Service) freeLeakedClusters(ctx context.Context, volume string) {
 	if err != nil {
 		return
 	}
-	path, format, err := drv.File(ctx, volume)
-	if err == nil && format == storage.QCOW2 {
-		err = storage.QemuImg(ctx, io.Discard, "check", "-q", "-f", "qcow2", "-r", "leaks", path)
+	image, err := drv.Attach(ctx, volume)
+	if err == nil && image.Format == storage.QCOW2 {
+		err = storage.QemuImg(ctx, io.Discard, "check", "-q", "-f", "qcow2", "-r", "leaks", image.Path)
 	}
 	if err != nil {
 		s.Log.Warn("cannot free the space of an incomplete snapshot", "volume", volume, "err", err)

@@ -207,6 +207,6 @@ func (s *Service) checkVolumeExists(ctx context.Context, volume string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
 	defer cancel()
-	_, _, err = drv.File(ctx, volume)
+	_, err = drv.Lookup(ctx, volume)
 	return err
 }

@@ -41,7 +41,7 @@ func withEachFormat(t *testing.T, test func(*testing.T, replicaNode)) {
 			drv := testutil.Value(n.Member.Storages.Driver("local"))(t)
 			wanted := storage.Allocation{VMID: 300, Format: format, Size: 1 << 20}
 			n.volume = testutil.Value(drv.Allocate(t.Context(), wanted))(t).ID
-			n.path, _, _ = drv.File(t.Context(), n.volume)
+			n.path = testutil.Value(drv.Attach(t.Context(), n.volume))(t).Path
 			n.driver = drv.(storage.Snapshotter)
 			n.Put(model.GuestConfigKey("n2", 300), "memory: 256\nvirtio0: "+n.volume+"\n")
 			r := n.record()

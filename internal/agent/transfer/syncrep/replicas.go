@@ -137,14 +137,14 @@ func (s *Service) reopen(ctx context.Context, e *entry, r record, m manifest, q 
 				d.Volume, s.Node)
 		}
 		drv, err := s.driver(d.Volume)
-		image := qemu.Disk{ID: d.Key, Volume: d.Volume}
+		var a storage.Attachment
 		if err == nil {
-			image.Path, image.Format, err = drv.File(ctx, d.Volume)
+			a, err = drv.Attach(ctx, d.Volume)
 		}
 		if err != nil {
 			return response, err
 		}
-		images = append(images, image)
+		images = append(images, qemu.Disk{ID: d.Key, Volume: d.Volume, Path: a.Path, Format: a.Format})
 	}
 	return response, s.serve(ctx, e, response.Token, q.Disks, images)
 }
@@ -191,9 +191,8 @@ func (s *Service) ensureReplica(
 	if err != nil {
 		return image, err
 	}
-	image = qemu.Disk{ID: d.Key, Volume: d.Volume}
-	image.Path, image.Format, err = drv.File(ctx, d.Volume)
-	return image, err
+	a, err := drv.Attach(ctx, d.Volume)
+	return qemu.Disk{ID: d.Key, Volume: d.Volume, Path: a.Path, Format: a.Format}, err
 }
 
 // adopt makes a scheduled job's replica writable. It deletes its snapshots, whose origin is not recorded.

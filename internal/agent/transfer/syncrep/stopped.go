@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
 	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -120,10 +121,11 @@ func (s *session) openDisks(ctx context.Context, stopped *stoppedGuest) error {
 	var images []qemu.Disk
 	for i, volume := range s.volumes {
 		drv, err := s.driver(volume)
-		image := qemu.Disk{ID: s.keys[i], Volume: volume, ReadOnly: true}
+		var a storage.Attachment
 		if err == nil {
-			image.Path, image.Format, err = drv.File(ctx, volume)
+			a, err = drv.Attach(ctx, volume)
 		}
+		image := qemu.Disk{ID: s.keys[i], Volume: volume, ReadOnly: true, Path: a.Path, Format: a.Format}
 		// Flush the writes that a crashed process may have left in the page cache. If a power loss dropped them after
 		// the sync, the disk would differ from its replica.
 		if err == nil {
