@@ -23,8 +23,8 @@ func isStranded(err error) bool { return errors.As(err, new(strandedError)) }
 // allowedWhenStranded reports whether a kind of operation is needed to run a guest, back it up or move its disks away.
 func allowedWhenStranded(kind string) bool {
 	switch kind {
-	case "File", "FileToImport", "Source", "List", "Identity", "Lineage", "Scratch", "CheckUnused", "Delete", "Markers",
-		"SnapshotMaker", "Snapshots", "DeleteSnapshot", "Snippet", "ListSnippets", "DeleteSnippet":
+	case "Attach", "FileToImport", "Source", "List", "Identity", "Lineage", "Scratch", "CheckUnused", "Delete",
+		"Markers", "SnapshotMaker", "Snapshots", "DeleteSnapshot", "Snippet", "ListSnippets", "DeleteSnippet":
 		return true
 	}
 	return false
