@@ -160,12 +160,12 @@ func TestRulesWithinFolders(t *testing.T) {
 	isHandler := func(name string) bool { return path.Dir(name) == "api/server" && name != "api/server/render" }
 	eachImport(t, func(from, to string) {
 		for rule, broken := range map[string]bool{
-			"components use only the wire types":  strings.HasPrefix(from, "agent/") && path.Dir(to) == "api",
-			"wire types stand alone":              from == "api" && matches(to, "api/..."),
-			"the client does not link the server": from == "api/client" && matches(to, "api/rest", "api/server/..."),
-			"handler packages are independent":    isHandler(from) && (isHandler(to) || to == "api/server"),
-			"only NFS builds on another driver": isDriver(from) && isDriver(to) &&
-				from+" "+to != "storage/nfs storage/dir",
+			"components use only the wire types":     strings.HasPrefix(from, "agent/") && path.Dir(to) == "api",
+			"wire types stand alone":                 from == "api" && matches(to, "api/..."),
+			"the client does not link the server":    from == "api/client" && matches(to, "api/rest", "api/server/..."),
+			"handler packages are independent":       isHandler(from) && (isHandler(to) || to == "api/server"),
+			"drivers build only on dir":              isDriver(from) && isDriver(to) && to != "storage/dir",
+			"fencing and HA know no driver":          matches(from, "agent/guests/...", "agent/ha/...") && isDriver(to),
 			"only the root assembles these commands": from != "cli" && matches(to, "cli/daemon", "cli/lab"),
 			"test support is for tests":              supportsTests(to),
 		} {
