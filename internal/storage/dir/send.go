@@ -2,20 +2,34 @@ package dir
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"syscall"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/reflink"
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Send writes the image file without its holes. Each piece is preceded by its offset and length, 8 bytes each. The
-// stream ends with the file's size and a length of 0.
+// Send writes the image file without its holes. Each piece is preceded by its offset and length, 8 bytes each. A
+// negative length has no data, and turns that many bytes into a hole. A layer is a sequence of pieces that ends with
+// the file's size and a length of 0.
+//
+// The stream of an image without external snapshots is one layer. Otherwise each snapshot comes first, oldest first, as
+// a snapshotHeader and a layer. Each layer changes the result of the previous one. Release 0.2.0 refuses such a stream.
+
+// snapshotHeader precedes the layer of a snapshot.
+type snapshotHeader struct {
+	Mark    int64 // snapshotMark, in the place of a piece's offset
+	ModTime int64 // in Unix nanoseconds; it orders the snapshots
+	Name    [64]byte
+}
+
+const snapshotMark = -1
 
 // pieceSize bounds a piece, so that cancellation is noticed quickly.
 const pieceSize = 1 << 20
@@ -43,132 +57,139 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 				"%s is a linked clone: convert it to a full copy with `sauh vm disk move` first", volid)
 		}
 		snaps, err := d.snapshotsOf(ctx, volid, path, v.Format)
-		if err == nil && v.Format == storage.Raw && len(snaps) > 0 {
-			err = model.Invalidf("volid", "%s has external snapshots: delete them first", volid)
-		}
 		if err != nil {
 			return err
 		}
-		return sendFile(ctx, f, to)
+		var layers []layer
+		if v.Format == storage.Raw {
+			for _, name := range snaps {
+				file, err := os.OpenFile(SnapshotPath(path, name), os.O_RDONLY|syscall.O_NOFOLLOW, 0)
+				if err != nil {
+					return d.volumeError(volid, err)
+				}
+				defer file.Close()
+				layers = append(layers, layer{file: file, snapshot: name})
+			}
+		}
+		return sendLayers(ctx, append(layers, layer{file: f}), to)
 	})
 }
 
-func sendFile(ctx context.Context, f *os.File, to io.Writer) error {
-	info, err := f.Stat()
-	if err != nil {
-		return err
-	}
+// layer is a snapshot or the image itself, as a difference from the previous snapshot.
+type layer struct {
+	file     *os.File
+	snapshot string // "" for the image
+	info     os.FileInfo
+	// The receiver first turns cleared into holes, and then writes data.
+	cleared, data []reflink.Range
+}
+
+func sendLayers(ctx context.Context, layers []layer, to io.Writer) error {
 	var total int64
-	err = eachPiece(ctx, f, info.Size(), func(_, n int64) error {
-		total += n
-		storage.ResetStallTimeout(ctx)
-		return nil
-	})
-	if err != nil {
-		return err
+	var previous *os.File
+	for i := range layers {
+		l := &layers[i]
+		if err := l.compare(ctx, previous); err != nil {
+			return err
+		}
+		for _, r := range l.data {
+			total += r.Length
+		}
+		previous = l.file
 	}
 	storage.ExpectBytes(to, total)
-	err = eachPiece(ctx, f, info.Size(), func(at, n int64) error {
-		return sendPiece(to, at, io.NewSectionReader(f, at, n), n)
-	})
-	if err != nil {
-		return err
-	}
-	return sendPiece(to, info.Size(), nil, 0)
-}
-
-// eachPiece calls visit for the data of a file, in order.
-func eachPiece(ctx context.Context, f *os.File, size int64, visit func(at, n int64) error) error {
-	for at := int64(0); at < size; {
-		begin, err := f.Seek(at, seekData)
-		if errors.Is(err, syscall.ENXIO) { // the rest is a hole
-			break
-		}
-		if err != nil {
+	for _, l := range layers {
+		if err := l.send(ctx, to); err != nil {
 			return err
-		}
-		end, err := f.Seek(begin, seekHole)
-		if err != nil {
-			return err
-		}
-		for at = begin; at < end; {
-			if ctx.Err() != nil {
-				return ctx.Err()
-			}
-			n := min(end-at, pieceSize)
-			if err := visit(at, n); err != nil {
-				return err
-			}
-			at += n
 		}
 	}
 	return nil
 }
 
+// compare determines the layer's ranges. previous is nil for the first layer.
+func (l *layer) compare(ctx context.Context, previous *os.File) (err error) {
+	if l.info, err = l.file.Stat(); err != nil {
+		return err
+	}
+	if l.data, err = dataRanges(ctx, l.file, l.info.Size()); err != nil || previous == nil || l.info.Size() == 0 {
+		return err
+	}
+	l.cleared, err = reflink.Changes(previous, l.file, sizeUnit)
+	if errors.Is(err, errors.ErrUnsupported) {
+		l.cleared, err = []reflink.Range{{Length: l.info.Size()}}, nil
+	}
+	l.data = intersect(l.data, l.cleared)
+	return err
+}
+
+// dataRanges returns the parts of a file that are not holes, in order.
+func dataRanges(ctx context.Context, f *os.File, size int64) (all []reflink.Range, err error) {
+	for end := int64(0); end < size && ctx.Err() == nil; {
+		begin, err := f.Seek(end, seekData)
+		if errors.Is(err, syscall.ENXIO) { // the rest is a hole
+			break
+		}
+		if err != nil {
+			return nil, err
+		}
+		if end, err = f.Seek(begin, seekHole); err != nil {
+			return nil, err
+		}
+		all = append(all, reflink.Range{Offset: begin, Length: end - begin})
+		storage.ResetStallTimeout(ctx)
+	}
+	return all, ctx.Err()
+}
+
+// intersect returns what two ordered lists of ranges have in common.
+func intersect(a, b []reflink.Range) (both []reflink.Range) {
+	for len(a) > 0 && len(b) > 0 {
+		endA, endB := a[0].Offset+a[0].Length, b[0].Offset+b[0].Length
+		if begin, end := max(a[0].Offset, b[0].Offset), min(endA, endB); begin < end {
+			both = append(both, reflink.Range{Offset: begin, Length: end - begin})
+		}
+		if endA < endB {
+			a = a[1:]
+		} else {
+			b = b[1:]
+		}
+	}
+	return both
+}
+
+func (l layer) send(ctx context.Context, to io.Writer) error {
+	if l.snapshot != "" {
+		h := snapshotHeader{Mark: snapshotMark, ModTime: l.info.ModTime().UnixNano()}
+		copy(h.Name[:], l.snapshot)
+		if err := binary.Write(to, binary.BigEndian, h); err != nil {
+			return err
+		}
+	}
+	for _, r := range l.cleared {
+		if err := cmp.Or(ctx.Err(), sendPiece(to, r.Offset, nil, -r.Length)); err != nil {
+			return err
+		}
+	}
+	for _, r := range l.data {
+		for at, end := r.Offset, r.Offset+r.Length; at < end; at += pieceSize {
+			n := min(end-at, pieceSize)
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+			if err := sendPiece(to, at, io.NewSectionReader(l.file, at, n), n); err != nil {
+				return err
+			}
+		}
+	}
+	return sendPiece(to, l.info.Size(), nil, 0)
+}
+
 func sendPiece(to io.Writer, at int64, data io.Reader, n int64) error {
-	if err := binary.Write(to, binary.BigEndian, [2]int64{at, n}); err != nil || n == 0 {
+	if err := binary.Write(to, binary.BigEndian, [2]int64{at, n}); err != nil || n <= 0 {
 		return err
 	}
 	_, err := io.CopyN(to, data, n)
 	return err
-}
-
-// Receive implements storage.Sender.
-func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Reader) (storage.Volume, error) {
-	a, err := d.layout.Normalize(a)
-	if err != nil {
-		return storage.Volume{}, err
-	}
-	return d.call(ctx, streamOp, func() (storage.Volume, error) {
-		return d.createVolume(ctx, a, func(part string) error {
-			f, err := os.OpenFile(part, os.O_WRONLY, 0)
-			if err != nil {
-				return d.storageError("create volume", err)
-			}
-			return errors.Join(d.receiveFile(ctx, f, from), f.Close())
-		})
-	})
-}
-
-func (d *Driver) receiveFile(ctx context.Context, f *os.File, from io.Reader) error {
-	return ReceivePieces(ctx, from, f, func(err error) error { return d.storageError("create volume", err) })
-}
-
-// PieceWriter is the destination of [ReceivePieces].
-type PieceWriter interface {
-	io.WriterAt
-	Truncate(size int64) error
-}
-
-// ReceivePieces reconstructs a file from the output of Send. It passes the file's errors through explain.
-func ReceivePieces(ctx context.Context, from io.Reader, to PieceWriter, explain func(error) error) error {
-	buffer := make([]byte, pieceSize)
-	for {
-		var piece [2]int64
-		if err := binary.Read(from, binary.BigEndian, &piece); err != nil {
-			return fmt.Errorf("incomplete volume stream: %w", err)
-		}
-		at, n := piece[0], piece[1]
-		if at < 0 || n < 0 || n > pieceSize || at > storage.MaxSize {
-			return model.Invalidf("volume", "the received data is not a volume stream")
-		}
-		if n == 0 {
-			// the start of another driver's stream can look like the terminator
-			if more, _ := io.CopyN(io.Discard, from, 1); more > 0 {
-				return model.Invalidf("volume", "the received data is not a volume stream from a directory storage")
-			}
-			return explain(to.Truncate(at))
-		}
-		if ctx.Err() != nil {
-			return ctx.Err()
-		}
-		if _, err := io.ReadFull(from, buffer[:n]); err != nil {
-			return fmt.Errorf("incomplete volume stream: %w", err)
-		}
-		if _, err := to.WriteAt(buffer[:n], at); err != nil {
-			return explain(err)
-		}
-	}
 }
 
 // zeroBlock is the unit in which SendPieces omits zeroes, in bytes.

@@ -1,14 +1,20 @@
 package migration
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // withSnapshots returns the disks that QEMU would copy although they have snapshots. QEMU copies only the current
@@ -37,6 +43,78 @@ func (d *Source) checkSnapshots(f state.Guest, target string, disks []qemumigrat
 		}
 	}
 	return nil
+}
+
+// rawSnapshotsPath is the peer request that asks whether a storage can hold the snapshots of a raw image. It is not
+// part of [CheckRequest], because a node with release 0.2.0 must refuse it.
+const rawSnapshotsPath = "migrate/check-raw-snapshots"
+
+type rawSnapshotsRequest struct {
+	Storage string `json:"storage"`
+	Size    int64  `json:"size"` // of the image, in bytes
+}
+
+// checkRawSnapshots refuses a target that could not receive the snapshots of a raw image.
+func (d *Source) checkRawSnapshots(ctx context.Context, f state.Guest, target string, disks []qemumigrate.Disk) error {
+	set, err := d.Storages.Cached()
+	if err != nil {
+		return err
+	}
+	_, replicated := d.replicasOn(f, target, disks)
+	for _, x := range disks {
+		if x.Node != "" || path.Ext(x.Volume) != "."+string(storage.Raw) || slices.Contains(replicated, x) ||
+			!hasSnapshots(ctx, set, x.Volume) {
+			continue
+		}
+		size, err := volumeSize(ctx, qemu.Disk{ID: x.Volume, Volume: x.Volume}, set)
+		if err != nil {
+			return err
+		}
+		limited, cancel := context.WithTimeout(ctx, set.Timeout())
+		_, err = d.Peers.Call[struct{}](limited, target, rawSnapshotsPath, rawSnapshotsRequest{x.Storage, size})
+		if cancel(); err != nil {
+			return fmt.Errorf("cannot migrate guest %s to %s with the snapshots of %s: %w; otherwise delete the "+
+				"snapshots", f.ID, target, x.Volume, err)
+		}
+	}
+	return nil
+}
+
+// hasSnapshots is false after an error, which the transfer of the volume then reports.
+func hasSnapshots(ctx context.Context, set storages.Set, volume string) bool {
+	name, _ := state.VolumeStorage(volume)
+	drv, _ := set.Driver(name)
+	s, ok := drv.(storage.Snapshotter)
+	if !ok {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
+	defer cancel()
+	names, _ := s.Snapshots(ctx, volume)
+	return len(names) > 0
+}
+
+func (a *Target) checkRawSnapshots(ctx context.Context, _ string, r rawSnapshotsRequest) (none struct{}, err error) {
+	set, err := a.Storages.Read(ctx)
+	if err != nil {
+		return none, err
+	}
+	drv, err := set.Driver(r.Storage)
+	if err != nil {
+		return none, err
+	}
+	files, ok := drv.(interface {
+		CheckRawSnapshots(ctx context.Context, size int64) error
+	})
+	if !ok {
+		err = model.Errorf(model.ErrInvalid, "storage %s cannot hold snapshots of raw images", r.Storage)
+	} else {
+		err = files.CheckRawSnapshots(ctx, r.Size)
+	}
+	if errors.Is(err, model.ErrInvalid) {
+		err = fmt.Errorf("%w; choose a directory storage on XFS with --targetstorage", err)
+	}
+	return none, err
 }
 
 // NoLiveSnapshots says why the snapshots on a guest's local storages rule out a live migration to any node, or

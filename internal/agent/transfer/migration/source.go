@@ -338,6 +338,9 @@ func (d *Source) negotiate(
 			return settings, "", check, err
 		}
 	}
+	if err := d.checkRawSnapshots(ctx, f, r.Target, migrating); err != nil {
+		return settings, "", check, err
+	}
 	if settings, notice, err = d.config(r, f, p, migrating); err != nil {
 		return settings, "", check, err
 	}

@@ -505,6 +505,7 @@ func (a *Target) Register(p *peer.Client) {
 	p.HandleStream(volumePath, a.streamHandler(a.receive))
 	p.HandleStream(changesPath, a.streamHandler(a.receiveChanges))
 	p.Handle("peer/"+checkContainerPath, a.check)
+	p.Handle("peer/"+rawSnapshotsPath, a.checkRawSnapshots)
 	p.Handle("peer/"+startPath, a.start)
 	p.Handle("peer/"+clearPath, a.clear)
 	p.Handle("peer/migrate/abort", a.abort)
