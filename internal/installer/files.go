@@ -35,11 +35,10 @@ func (i *installation) writeFiles() error {
 	machineID := make([]byte, 16)
 	_, _ = rand.Read(machineID) // never fails
 	public := map[string]string{
-		"/etc/machine-id": fmt.Sprintf("%x\n", machineID),
-		"/etc/hostname":   i.Node + "\n",
-		"/etc/hosts":      i.hosts(),
-		"/etc/fstab": fmt.Sprintf("UUID=%s / ext4 errors=remount-ro 0 1\nUUID=%s /boot/efi vfat %s 0 2\n",
-			i.rootUUID, i.espUUID, "umask=0077,nofail,x-systemd.device-timeout=10min"),
+		"/etc/machine-id":                             fmt.Sprintf("%x\n", machineID),
+		"/etc/hostname":                               i.Node + "\n",
+		"/etc/hosts":                                  i.hosts(),
+		"/etc/fstab":                                  i.fstab(),
 		"/etc/network/interfaces":                     i.interfaces(),
 		"/etc/resolv.conf":                            i.resolvConf(),
 		"/etc/default/grub.d/sauh.cfg":                i.grubSettings(),
@@ -88,6 +87,15 @@ func writeFile(path, text string, dirMode fs.FileMode) error {
 		return sys.WriteFile(path, []byte(text))
 	}
 	return sys.WritePublicFile(path, []byte(text))
+}
+
+func (i *installation) fstab() string {
+	root := "xfs defaults 0 0"
+	if i.Ext4 {
+		root = "ext4 errors=remount-ro 0 1"
+	}
+	return fmt.Sprintf("UUID=%s / %s\nUUID=%s /boot ext4 %[5]s 0 2\nUUID=%[4]s /boot/efi vfat umask=0077,%[5]s 0 2\n",
+		i.rootUUID, root, i.bootUUID, i.espUUID, "nofail,x-systemd.device-timeout=10min")
 }
 
 func (p *Plan) hosts() string {

@@ -25,9 +25,9 @@ var ErrUntouched = errors.New("no disk was changed")
 type installation struct {
 	Machine
 	*Plan
-	uefi              bool
-	esp, root         string // partitions
-	espUUID, rootUUID string
+	uefi                        bool
+	esp, boot, root             string // partitions
+	espUUID, bootUUID, rootUUID string
 }
 
 // step is a part of the installation. The text installer translates its title.
@@ -39,7 +39,8 @@ type step struct {
 // Install erases the plan's disk and installs the system on it. It calls starting before each step.
 func (m Machine) Install(ctx context.Context, p *Plan, starting func(title string)) error {
 	_, err := os.Stat(m.path("/sys/firmware/efi"))
-	i := &installation{Machine: m, Plan: p, uefi: err == nil, esp: p.Disk.partition(2), root: p.Disk.partition(3)}
+	i := &installation{Machine: m, Plan: p, uefi: err == nil}
+	i.esp, i.boot, i.root = p.Disk.partition(2), p.Disk.partition(3), p.Disk.partition(4)
 	for n, s := range []step{
 		{title: "Checking the installation medium", do: i.verify},
 		{title: "Erasing and formatting the disk", do: i.format},
@@ -91,32 +92,48 @@ func (i *installation) verify(ctx context.Context) error {
 }
 
 // format creates the partitions for both BIOS and UEFI, so that the disk can move to a machine of the other kind.
+// /boot is ext4, because GRUB does not replay the log of XFS, and could read stale metadata after a node's reset.
 func (i *installation) format(ctx context.Context) (err error) {
 	// Wipe the signatures of the old partitions too, so that LVM, ZFS and Ceph do not find their remains.
 	wipe := []string{"wipefs", "--all", "--force"}
 	for _, part := range i.Disk.Children {
 		wipe = append(wipe, part.Path())
 	}
+	mkfs := []string{"mkfs.xfs", "-q", "-f", "-m", "reflink=1", i.root}
+	if i.Ext4 {
+		mkfs = []string{"mkfs.ext4", "-q", "-F", i.root}
+	}
 	disk, settle := i.Disk.Path(), []string{"udevadm", "settle"}
 	if err := i.run(ctx, append(wipe, disk), settle,
 		[]string{
 			"sgdisk", "--clear", "--new=1:0:+1M", "--typecode=1:ef02", "--new=2:0:+512M", "--typecode=2:ef00",
-			"--new=3:0:0", "--typecode=3:8300", "--change-name=3:" + unfinishedLabel, disk,
+			"--new=3:0:+1G", "--typecode=3:8300", "--new=4:0:0", "--typecode=4:8300",
+			"--change-name=4:" + unfinishedLabel, disk,
 		},
-		settle, []string{"udevadm", "wait", "--timeout=120", i.esp, i.root},
-		[]string{"wipefs", "--all", "--force", i.esp, i.root},
+		settle, []string{"udevadm", "wait", "--timeout=120", i.esp, i.boot, i.root},
+		[]string{"wipefs", "--all", "--force", i.esp, i.boot, i.root},
 		[]string{"mkfs.vfat", "-F", "32", i.esp},
-		[]string{"mkfs.ext4", "-q", "-F", i.root},
+		[]string{"mkfs.ext4", "-q", "-F", i.boot}, mkfs,
 		// GRUB finds the root by its UUID only if udev has made the link.
-		[]string{"udevadm", "trigger", "--settle", i.esp, i.root},
+		[]string{"udevadm", "trigger", "--settle", i.esp, i.boot, i.root},
 	); err != nil {
 		return err
 	}
 	if i.espUUID, err = i.uuid(ctx, i.esp); err != nil {
 		return err
 	}
+	if i.bootUUID, err = i.uuid(ctx, i.boot); err != nil {
+		return err
+	}
 	i.rootUUID, err = i.uuid(ctx, i.root)
 	return err
+}
+
+func (p *Plan) rootType() string {
+	if p.Ext4 {
+		return "ext4"
+	}
+	return "xfs"
 }
 
 func (i *installation) uuid(ctx context.Context, device string) (string, error) {
@@ -128,7 +145,8 @@ func (i *installation) unpack(ctx context.Context) error {
 	dir := i.path(target)
 	bind := func(from, to string) []string { return []string{"mount", "--rbind", "--make-rslave", from, dir + to} }
 	return i.run(ctx,
-		[]string{"mount", "--mkdir", "--types=ext4", i.root, dir},
+		[]string{"mount", "--mkdir", "--types=" + i.rootType(), i.root, dir},
+		[]string{"mount", "--mkdir", "--types=ext4", i.boot, dir + "/boot"},
 		[]string{"unsquashfs", "-force", "-no-progress", "-dest", dir, Medium + "/sauh/system.squashfs"},
 		[]string{"mount", "--mkdir", "--types=vfat", i.esp, dir + "/boot/efi"},
 		bind("/dev", "/dev"), bind("/proc", "/proc"), bind("/sys", "/sys"), bind(Medium, "/mnt"))
@@ -206,12 +224,13 @@ func (i *installation) unmount(ctx context.Context) error {
 // finish marks the installation as complete, after everything else has reached the disk.
 func (i *installation) finish(ctx context.Context) error {
 	// Unlike umount, sync reports a failed write.
-	if err := i.run(ctx, []string{"sync", "--file-system", i.path(target), i.path(target + "/boot/efi")}); err != nil {
+	dir := i.path(target)
+	if err := i.run(ctx, []string{"sync", "--file-system", dir, dir + "/boot", dir + "/boot/efi"}); err != nil {
 		return err
 	}
 	if err := i.unmount(ctx); err != nil {
 		return err
 	}
-	return i.run(ctx, []string{"e2label", i.root, rootLabel},
-		[]string{"sgdisk", "--change-name=3:" + rootLabel, i.Disk.Path()}, []string{"sync", i.Disk.Path()})
+	return i.run(ctx, []string{"e2label", i.boot, bootLabel},
+		[]string{"sgdisk", "--change-name=4:" + rootLabel, i.Disk.Path()}, []string{"sync", i.Disk.Path()})
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -21,6 +22,9 @@ import (
 )
 
 const password = `it's "$(x)": secret`
+
+// labels mark a complete installation.
+var labels = regexp.MustCompile(`sauh-(root|boot)`)
 
 func planFor(t *testing.T, s *installertest.Server) *installer.Plan {
 	p := &installer.Plan{Disk: s.Devices[0], Mgmt: installer.Link{NIC: "ens4"}, Cluster: installer.Link{NIC: "ens5"}}
@@ -57,21 +61,38 @@ func TestOnlyTheChosenDiskIsWrittenAndItIsLabeledLast(t *testing.T) {
 				t.Errorf("no command has %q:\n%s", want, all)
 			}
 		}
-		if strings.Contains(all, "sdb") || strings.Contains(all, "sdc") || strings.Count(all, "sauh-root") != 2 {
+		if strings.Contains(all, "sdb") || strings.Contains(all, "sdc") || len(labels.FindAllString(all, -1)) != 2 {
 			t.Errorf("another disk was changed, or the label was set early:\n%s", all)
 		}
 		want := []string{
 			fmt.Sprintf("wipefs --all --force /dev/%s7 /dev/%s", c.part, c.disk),
 			"umount --recursive " + installertest.Target,
-			"e2label /dev/" + c.part + "3 sauh-root",
-			"sgdisk --change-name=3:sauh-root /dev/" + c.disk,
+			"e2label /dev/" + c.part + "3 sauh-boot",
+			"sgdisk --change-name=4:sauh-root /dev/" + c.disk,
 			"sync /dev/" + c.disk,
 		}
 		if diff := cmp.Diff(want, slices.Concat(changes[:1], changes[len(changes)-4:])); diff != "" {
 			t.Error(diff)
 		}
-		if fstab := s.Installed("/etc/fstab"); !strings.HasPrefix(fstab, "UUID=uuid-of-"+c.part+"3 / ") {
-			t.Errorf("fstab:\n%s", fstab)
+	}
+}
+
+func TestTheRootIsXFSByDefaultAndGRUBReadsExt4(t *testing.T) {
+	for root, mkfs := range map[string]string{"xfs": "mkfs.xfs -q -f -m reflink=1", "ext4": "mkfs.ext4 -q -F"} {
+		s := installertest.New(t)
+		p := planFor(t, s)
+		p.Ext4 = root == "ext4"
+		testutil.Must(t, install(t, s, p))
+		all := strings.Join(s.Changes(), "\n")
+		want := fmt.Sprintf("mkfs.ext4 -q -F /dev/sda3\n%s /dev/sda4\nmount --mkdir --types=%s /dev/sda4 %s\n"+
+			"mount --mkdir --types=ext4 /dev/sda3 %[3]s/boot\nunsquashfs", mkfs, root, installertest.Target)
+		if !strings.Contains(all, want) {
+			t.Errorf("got the commands\n%s\nwant among them\n%s", all, want)
+		}
+		fstab := "^UUID=uuid-of-sda4 / " + root + " .*\nUUID=uuid-of-sda3 /boot ext4 nofail.*\n" +
+			"UUID=uuid-of-sda2 /boot/efi vfat umask=0077,nofail.*\n$"
+		if got := s.Installed("/etc/fstab"); !regexp.MustCompile(fstab).MatchString(got) {
+			t.Errorf("fstab:\n%s", got)
 		}
 	}
 }
@@ -98,13 +119,14 @@ func TestNothingIsWrittenIfTheMediumOrTheDiskIsNotAsExpected(t *testing.T) {
 
 func TestAFailedInstallationIsNotMarkedAsComplete(t *testing.T) {
 	for _, failing := range []string{
-		"mkfs.ext4", "unsquashfs", "chpasswd", "dpkg", "grub-install", "update-grub", "sync --file", "umount",
+		"mkfs.ext4", "mkfs.xfs", "unsquashfs", "chpasswd", "dpkg", "grub-install", "update-grub", "sync --file",
+		"umount",
 	} {
 		s := installertest.New(t)
 		s.Failing = failing
 		err := install(t, s, planFor(t, s))
 		if all := strings.Join(s.Changes(), "\n"); err == nil || errors.Is(err, installer.ErrUntouched) ||
-			strings.Contains(all, "sauh-root") {
+			labels.MatchString(all) {
 			t.Errorf("%s: got %v after\n%s", failing, err, all)
 		}
 	}

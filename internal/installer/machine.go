@@ -23,9 +23,13 @@ const (
 	// Medium is where the initramfs mounts the ISO.
 	Medium = "/run/sauh-iso/medium"
 
-	// The scripts in packaging/iso also use the first two labels.
+	// The scripts in packaging/iso also use the first three labels.
 	mediumLabel = "SAUH_INSTALL"
-	rootLabel   = "sauh-root"
+	// bootLabel is on the file system of /boot.
+	bootLabel = "sauh-boot"
+	// rootLabel names the root partition. In an installation without a partition for /boot, it is on its file system
+	// too.
+	rootLabel = "sauh-root"
 	// unfinishedLabel names the root partition until the installation is complete.
 	unfinishedLabel = "sauh-unfinished"
 	// answerLabel is Proxmox VE's label for the file system with answer.toml. Letter case is ignored.
@@ -111,7 +115,7 @@ func (d Disk) has(match func(Disk) bool) bool { return slices.ContainsFunc(d.all
 
 // Installed reports whether the disk holds a complete installation, even one with a damaged file system.
 func (d Disk) Installed() bool {
-	return d.has(func(d Disk) bool { return d.Label == rootLabel || d.PartLabel == rootLabel })
+	return d.has(func(d Disk) bool { return d.Label == bootLabel || d.Label == rootLabel || d.PartLabel == rootLabel })
 }
 
 // Contents lists the kinds of data on the disk. It is empty for a blank disk and for an unfinished installation.

@@ -21,7 +21,9 @@ import (
 
 // Plan describes one installation. Its Set methods validate user input, and return a *[Problem].
 type Plan struct {
-	Disk         Disk
+	Disk Disk
+	// Ext4 selects ext4 instead of XFS for the root file system, which holds the storage "local".
+	Ext4         bool
 	Node, Domain string
 	// Password is root's, as a crypt hash if Hashed is set.
 	Password string

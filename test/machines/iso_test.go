@@ -131,7 +131,7 @@ root-password = %q
 %s
 %s
 [disk-setup]
-filesystem = "ext4"
+filesystem = "xfs"
 filter.ID_SERIAL = "*system*"
 [cluster]
 cidr = "%s/24"

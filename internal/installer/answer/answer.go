@@ -143,7 +143,7 @@ func (a *File) network(f *fields) {
 }
 
 func (a *File) diskSetup(f *fields) {
-	f.choice("disk-setup.filesystem", "ext4")
+	a.plan.Ext4 = f.choice("disk-setup.filesystem", "xfs", "ext4") == "ext4"
 	a.overwrite = f.flag("disk-setup.overwrite")
 	a.disks = f.filter("disk-setup.filter")
 	if a.disks.empty() && f.has("disk-setup.filter-match") {

@@ -36,7 +36,7 @@ dns = "192.0.2.2"
 filter.ID_NET_NAME = "eno[!2]"
 
 [disk-setup]
-filesystem = "ext4"
+filesystem = "xfs"
 disk-list = ["sda"]
 
 [cluster]
@@ -101,6 +101,9 @@ func TestEquivalentAnswerFilesGiveSamePlan(t *testing.T) {
 			t.Errorf("%s\n%s", text, diff)
 		}
 	}
+	if !testutil.Value(plan(t, s, edited(t, `"xfs"`, `"ext4"`), false))(t).Ext4 {
+		t.Error("the plan ignores the file system")
+	}
 	if notices := testutil.Value(answer.Parse([]byte(valid)))(t).Notices; len(notices) != 2 {
 		t.Errorf("got the notices %q, want one each for country and mailto", notices)
 	}
@@ -152,7 +155,7 @@ func TestAnInvalidFileNamesTheFieldAndShowsNoPassword(t *testing.T) {
 		{"network.filter: matches eno1 and eno2", "eno[!2]", "*"},
 		{`network.filter: matches none of this machine's 2 devices: eno1 has ID_NET_NAME="eno1"`, "eno[!2]", "wlan0"},
 		{"network.filter.ID_NET_NAME: is not a pattern", "eno[!2]", "eno["},
-		{"disk-setup.filesystem: \"zfs\" is not supported", `"ext4"`, "'zfs'\nzfs.raid = 'raid1'"},
+		{"disk-setup.filesystem: \"zfs\" is not supported", `"xfs"`, "'zfs'\nzfs.raid = 'raid1'"},
 		{"disk-setup.lvm.hdsize: is not supported", disks, disks + "\nlvm.hdsize = 20"},
 		{"disk-setup.disk-list: name exactly one", `"sda"`, `"sda", "sdb"`},
 		{"disk-setup.disk-list: name exactly one", disks, ""},
@@ -209,7 +212,7 @@ func TestAnInvalidFileNamesTheFieldAndShowsNoPassword(t *testing.T) {
 
 func TestMachineIsNotReinstalledUnlessRequested(t *testing.T) {
 	overwriting := edited(t, `["sda"]`, "['sda']\noverwrite = true")
-	for _, mark := range []installer.Disk{{Label: "sauh-root"}, {PartLabel: "sauh-root"}} {
+	for _, mark := range []installer.Disk{{Label: "sauh-boot"}, {Label: "sauh-root"}, {PartLabel: "sauh-root"}} {
 		for disk := range 2 { // also if the disks have changed their names
 			s := installertest.New(t)
 			s.Devices[disk].Children = []installer.Disk{mark}
