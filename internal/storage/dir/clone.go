@@ -11,7 +11,11 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/reflink"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/storage"
@@ -84,8 +88,11 @@ func sameFile(a, b string) bool {
 	return err1 == nil && err2 == nil && os.SameFile(x, y)
 }
 
-// Clone implements storage.Cloner: a qcow2 image whose header names the base.
+// Clone implements storage.Cloner: a qcow2 image whose header names the base. If [Driver.ClonesByReflink], a
+// container's clone of a raw base is instead a raw image that does not depend on the base, so that the kernel can mount
+// it.
 func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) (storage.Volume, error) {
+	preferRaw := a.Format == "" && d.cfg.ContentOf.For(a) == storage.RootDir
 	base, v, a, err := d.layout.PrepareClone(volid, a)
 	if err != nil {
 		return v, err
@@ -105,12 +112,32 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		if err := CheckCopySize(volid, v.Size, a.Size); err != nil {
 			return v, err
 		}
+		if preferRaw && v.Format == storage.Raw && d.clonesByReflink() {
+			a.Format, a.Size = storage.Raw, storage.RoundUp(max(a.Size, v.Size), sizeUnit)
+			return d.copyOf(ctx, a, storage.Source{File: base, Format: storage.Raw, Size: v.Size, Used: v.Used})
+		}
 		return d.createVolume(ctx, a, func(part string) error {
 			backing := filepath.Join("..", filepath.Base(filepath.Dir(base)), filepath.Base(base))
 			size := max(a.Size, v.Size)
 			return d.qemuImg(ctx, ImgArgs("create", a.Format, part, size, "-F", string(v.Format), "-b", backing)...)
 		})
 	})
+}
+
+// ClonesByReflink reports whether the clones of containers' raw bases are reflinks: on a local storage on XFS, unless
+// its options ask for qcow2 or preallocation.
+func (d *Driver) ClonesByReflink(ctx context.Context) bool {
+	// errors are false
+	ok, _ := d.call(ctx, "ClonesByReflink", func() (bool, error) { return d.clonesByReflink(), nil })
+	return ok
+}
+
+func (d *Driver) clonesByReflink() bool {
+	return !d.cfg.Shared && d.cfg.Format != storage.QCOW2 && d.copiesByReflink()
+}
+
+func (d *Driver) copiesByReflink() bool {
+	return d.preallocation(storage.Raw) == "off" && reflink.Supported(d.imageFileSystem())
 }
 
 // holdBase prevents the deletion of a base while it is cloned.
@@ -190,7 +217,8 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storag
 	return src, func() {}, err
 }
 
-// Copy implements storage.Copier.
+// Copy implements storage.Copier. A raw copy of a raw image on the same XFS is a reflink, unless the storage
+// preallocates.
 func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
 	a, err := d.layout.Normalize(a)
 	if err != nil {
@@ -199,5 +227,69 @@ func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	if a.Size, err = CopySize("the source", src.Size, a.Size); err != nil {
 		return storage.Volume{}, err
 	}
-	return d.call(ctx, "Copy", func() (storage.Volume, error) { return d.createCopy(ctx, a, src) })
+	return d.call(ctx, "Copy", func() (storage.Volume, error) { return d.copyOf(ctx, a, src) })
+}
+
+func (d *Driver) copyOf(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
+	from := d.openForReflink(a, src)
+	if from == nil {
+		return d.createCopy(ctx, a, src)
+	}
+	defer from.Close()
+	if err := d.checkSpace(storage.MinFreeSpace(a.Size)); err != nil {
+		return storage.Volume{}, err
+	}
+	return d.createVolume(ctx, a, func(part string) error {
+		to, err := os.OpenFile(part, os.O_WRONLY, 0)
+		if err == nil {
+			err = errors.Join(reflinkInSteps(ctx, to, from, src.Size), to.Truncate(a.Size), to.Close())
+		}
+		return d.storageError("create volume", err)
+	})
+}
+
+// openForReflink opens the source and keeps writers out until it is closed. It returns nil if the data must be copied,
+// and for a source that has a writer, which qemu-img then reports.
+func (d *Driver) openForReflink(a storage.Allocation, src storage.Source) *os.File {
+	if a.Format != storage.Raw || src.Format != storage.Raw || !filepath.IsAbs(src.File) || !d.copiesByReflink() {
+		return nil
+	}
+	var file, here unix.Stat_t
+	if errors.Join(unix.Stat(src.File, &file), unix.Stat(d.imageFileSystem(), &here)) != nil ||
+		file.Dev != here.Dev || file.Mode&unix.S_IFMT != unix.S_IFREG || file.Size != src.Size {
+		return nil
+	}
+	f, err := os.Open(src.File)
+	if err != nil {
+		return nil
+	}
+	// Like QEMU, deny writing to others, and then look for a process that already has that permission.
+	deny := unix.Flock_t{Type: unix.F_RDLCK, Start: qemuDeniesWrite, Len: 1}
+	writer := unix.Flock_t{Type: unix.F_WRLCK, Start: qemuWrites, Len: 1}
+	if unix.FcntlFlock(f.Fd(), unix.F_OFD_SETLK, &deny) != nil ||
+		unix.FcntlFlock(f.Fd(), unix.F_OFD_GETLK, &writer) != nil || writer.Type != unix.F_UNLCK {
+		f.Close()
+		return nil
+	}
+	return f
+}
+
+// The bytes of an image that QEMU locks for the write permission (block/file-posix.c).
+const (
+	qemuWrites      = 101
+	qemuDeniesWrite = 201
+)
+
+// reflinkInSteps shows progress and can be cancelled, because a fragmented image has millions of extents.
+func reflinkInSteps(ctx context.Context, to, from *os.File, size int64) error {
+	for at := int64(0); at < size && ctx.Err() == nil; at += units.GiB {
+		n := min(size-at, units.GiB)
+		if err := unix.IoctlFileCloneRange(int(to.Fd()), &unix.FileCloneRange{
+			Src_fd: int64(from.Fd()), Src_offset: uint64(at), Src_length: uint64(n), Dest_offset: uint64(at),
+		}); err != nil {
+			return &os.PathError{Op: "reflink", Path: from.Name(), Err: err}
+		}
+		storage.Progress(ctx, at+n, size)
+	}
+	return ctx.Err()
 }

@@ -117,7 +117,7 @@ func (j *job) baseGiB() int64 {
 
 // baseKey returns the store key of the image's baseRecord, or "" for a guest that gets a full copy.
 func (j *job) baseKey(ctx context.Context) string {
-	if j.Full || !j.Provisioner.Creator.CanLink(j.Storage) {
+	if j.Full || !j.Provisioner.Creator.CanLink(ctx, j.Storage, j.kind) {
 		return ""
 	}
 	if j.kind == model.CT {
@@ -142,6 +142,9 @@ func (j *job) baseKey(ctx context.Context) string {
 		if version = fmt.Sprint(all[i].Size, all[i].Changed); !j.Storages.Shared(name) {
 			version += " " + j.Node
 		}
+	}
+	if !j.Storages.Shared(j.Storage) { // each node needs its own template
+		version += " on " + j.Node
 	}
 	sum := sha256.Sum256(fmt.Appendln(nil, j.Volume, version, j.Storage, j.baseGiB()))
 	return fmt.Sprintf("%s%x", basePrefix, sum[:16])
@@ -182,6 +185,11 @@ func (j *job) templateRequest() (r api.CreateGuestRequest, disk string) {
 	}
 	r.Params["hostname"], r.Params["rootfs"] = name, fmt.Sprintf("%s:%d", j.Storage, j.baseGiB())
 	r.Container, r.Format = &api.ContainerSource{Template: j.Volume}, api.FormatAuto
+	if !j.Storages.Shared(j.Storage) {
+		r.Format = string(storage.Raw)
+		r.Params["description"] = fmt.Sprintf("Containers that are launched from %s on this node are reflinks of "+
+			"this template. They do not depend on it, so you can destroy it.", j.Volume)
+	}
 	return r, "rootfs"
 }
 

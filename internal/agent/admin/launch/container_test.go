@@ -8,20 +8,31 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/crypt"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ct/inroot"
 	"sauh.dev/sauh/internal/ct/lxc"
+	"sauh.dev/sauh/internal/host/reflink/reflinktest"
 	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestClonedContainersShareNoIdentityOrCredentials(t *testing.T) {
+	t.Run("shared", func(t *testing.T) { launchTwoContainers(t, "nas") })
+	t.Run("local XFS", func(t *testing.T) { launchTwoContainers(t, "xfs") })
+}
+
+func launchTwoContainers(t *testing.T, storage string) {
 	_, noLoop := os.Stat("/dev/loop-control")
 	testutil.NeedQEMU(t)
 	if noLoop != nil || !testutil.Privileged() {
 		t.Skip("needs root and loop devices")
 	}
 	f := newFixture(t)
+	if storage == "xfs" {
+		f.Put(state.StorageCfgKey, f.Get(state.StorageCfgKey)+"\ndir: xfs\n\tcontent rootdir\n\tpath "+
+			reflinktest.Dir(t, 4<<30)+"\n")
+	}
 	var archive bytes.Buffer
 	w := tar.NewWriter(&archive)
 	for name, text := range map[string]string{
@@ -34,15 +45,14 @@ func TestClonedContainersShareNoIdentityOrCredentials(t *testing.T) {
 	testutil.Must(t, w.Close())
 	f.write("template/cache/debian.tar", archive.Bytes())
 
-	const (
-		container = "image=cache:vztmpl/debian.tar network=none start=0 "
-		dropIn    = "/etc/ssh/sshd_config.d/00-sauh-password.conf"
-	)
+	container := "image=cache:vztmpl/debian.tar network=none start=0 storage=" + storage + " "
+	const dropIn = "/etc/ssh/sshd_config.d/00-sauh-password.conf"
 	read := func(id model.VMID) map[string]string {
 		f.Sync()
 		volume := testutil.Value(f.Member.Guests.Owner(id))(t).Config.Disks()[0].Volume
-		if !strings.Contains(volume, "base-") {
-			t.Errorf("%s is not a linked clone", volume)
+		if overlay := storage == "nas"; strings.Contains(volume, "base-") != overlay ||
+			strings.HasSuffix(volume, ".raw") == overlay {
+			t.Errorf("got %s, want a linked clone on a shared storage and a raw image on a local one", volume)
 		}
 		a, err := testutil.Value(f.Member.Storages.Cached())(t).Attach(t.Context(), volume)
 		testutil.Must(t, err)

@@ -153,7 +153,7 @@ func (j *job) create(ctx context.Context) (err error) {
 		return nil
 	}
 	how := ""
-	if base.template != nil {
+	if base.template != nil && j.Storages.Shared(j.Storage) {
 		how = ", as a linked clone"
 	}
 	j.step("creating %s %s on node %s and storage %s%s", j.kind.Noun(), j.id, j.Node, j.Storage, how)

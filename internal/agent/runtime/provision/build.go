@@ -255,15 +255,21 @@ func cloneBase(ctx context.Context, drv storage.Driver, v newVolume) (storage.Vo
 	return cloner.Clone(ctx, v.base, v.alloc)
 }
 
-// CanLink reports whether new guests on a storage should be linked clones. Linked clones on a local storage could be
-// neither migrated nor replicated. On a file storage they are qcow2 images, so they are not used if the storage's
-// format is raw.
-func (c *Creator) CanLink(name string) bool {
+// CanLink reports whether new guests on a storage should be clones of a template. Linked clones on a local storage
+// could be neither migrated nor replicated, unlike the reflinks that a container gets of a raw template. On a file
+// storage linked clones are qcow2 images, so they are not used if the storage's format is raw.
+func (c *Creator) CanLink(ctx context.Context, name string, kind model.GuestKind) bool {
 	set, err := c.Storages.Cached()
-	if err != nil || !c.Storages.Shared(name) {
+	if err != nil {
 		return false
 	}
 	drv, _ := set.Driver(name) // nil after an error
+	if !c.Storages.Shared(name) {
+		files, ok := drv.(interface{ ClonesByReflink(context.Context) bool })
+		ctx, cancel := context.WithTimeout(ctx, set.Timeout())
+		defer cancel()
+		return kind == model.CT && ok && files.ClonesByReflink(ctx)
+	}
 	if _, ok := drv.(storage.Cloner); !ok || !holdsFormat(drv, storage.QCOW2) {
 		return ok
 	}
