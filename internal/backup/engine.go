@@ -89,8 +89,10 @@ type Export struct {
 	// Socket is connected to an NBD server, before the handshake, and Name is the export there.
 	Socket *os.File `json:"-"`
 	Name   string
-	// Bitmap is a dirty bitmap of the export with the changes since the backup whose Disk.Mark is Base. Both may be "".
+	// Base is the Disk.Mark of the backup since which the changes are known, or "". They are in the export's dirty
+	// bitmap Bitmap, or for Path in Changes.
 	Bitmap, Base string
+	Changes      []Extent
 	// Discard lets the reader discard the ranges before its read position, which it then cannot read again.
 	Discard bool
 

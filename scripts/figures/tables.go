@@ -224,13 +224,19 @@ func (r *results) containers() table {
 }
 
 func (r *results) volumes() table {
-	of := func(what string) []cell { return r.figureRow(strings.ToUpper(what[:1])+what[1:], "volume/"+what) }
-	return list("Measurement",
-		of("4 KiB random reads per second, depth 32"), of("4 KiB random writes per second, depth 32"),
-		of("sequential read in MiB/s, depth 1"), of("sequential read in MiB/s, depth 8"),
-		r.figureRow("pgbench transactions per second", "volume/pgbench transactions per second"),
-		r.figureRow("Helper processes afterwards, three volumes", "volume/memory"),
-		r.figureRow("`sauh launch` of cached Debian until SSH answers, against a start", "launch/container"))
+	var rows [][]cell
+	for _, path := range [][2]string{{"Direct", "volume/"}, {"Storage daemon", "volume/storage daemon/"}} {
+		for _, what := range []string{
+			"4 KiB random reads per second, depth 32", "4 KiB random writes per second, depth 32",
+			"sequential read in MiB/s, depth 1", "sequential read in MiB/s, depth 8", "pgbench transactions per second",
+		} {
+			rows = append(rows, r.figureRow(path[0]+": "+what, path[1]+what))
+		}
+	}
+	return list("Measurement", append(rows,
+		r.figureRow("Direct: random writes just after a snapshot or backup", "volume/writes after a snapshot"),
+		r.figureRow("Helper processes afterwards, four volumes", "volume/memory"),
+		r.figureRow("`sauh launch` of cached Debian until SSH answers, against a start", "launch/container"))...)
 }
 
 func (r *results) networks() table {

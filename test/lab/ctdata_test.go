@@ -112,6 +112,20 @@ func (c *dataContainer) migrate(from, to string) string {
 	return log
 }
 
+// mustHaveSentOnlyChanges checks the log of a migration for which 256 KiB had changed.
+func (c *dataContainer) mustHaveSentOnlyChanges(log string) {
+	c.r.t.Helper()
+	last := regexp.MustCompile(`copied ([0-9.]+) ?(\w+) after the shutdown`).FindAllStringSubmatch(log, -1)
+	for _, m := range last {
+		if n, _ := strconv.ParseFloat(m[1], 64); m[2] == "MiB" && n > 16+4 || m[2] == "GiB" {
+			c.r.t.Errorf("%s, of more than 32 MiB of which 256 KiB had changed", m[0])
+		}
+	}
+	if len(last) != 2 || !strings.Contains(log, "downtime: ") {
+		c.r.t.Error("the log lacks the last changes or the downtime")
+	}
+}
+
 func (c *dataContainer) mustLeaveNothing(node, storage string) {
 	c.r.t.Helper()
 	c.r.Eventually("the volumes on "+node+" are gone", waitTimeout, func() error {
@@ -238,15 +252,7 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	log := c.migrate("n1", "n2")
 	c.mustHaveData("n2")
 	c.mustLeaveNothing("n1", "own")
-	last := regexp.MustCompile(`copied ([0-9.]+) ?(\w+) after the shutdown`).FindAllStringSubmatch(log, -1)
-	for _, m := range last {
-		if n, _ := strconv.ParseFloat(m[1], 64); m[2] == "MiB" && n > 16+4 || m[2] == "GiB" {
-			t.Errorf("%s, of more than 32 MiB of which 256 KiB had changed", m[0])
-		}
-	}
-	if len(last) != 2 || !strings.Contains(log, "downtime: ") {
-		t.Error("the log lacks the last changes or the downtime")
-	}
+	c.mustHaveSentOnlyChanges(log)
 
 	// The bandwidth limit holds these migrations in their first pass.
 	slow := func() string {

@@ -79,7 +79,8 @@ func openExport(ctx context.Context, device string, e backup.Export, f *limiter,
 			return nil, err
 		}
 		return &nbdImage{
-			Conn: i.Conn, device: device, limiter: f, closeConn: i.Close, stop: context.AfterFunc(ctx, i.Abort),
+			Conn: i.Conn, device: device, export: e, limiter: f, closeConn: i.Close,
+			stop: context.AfterFunc(ctx, i.Abort),
 		}, nil
 	}
 	return memoryImage{bytes.NewReader(e.Data)}, nil
@@ -126,7 +127,7 @@ func (s *nbdImage) ReadAt(p []byte, offset int64) (n int, err error) {
 }
 
 func (s *nbdImage) Base() string {
-	if s.export.Bitmap == "" {
+	if s.export.Socket != nil && s.export.Bitmap == "" {
 		return ""
 	}
 	return s.export.Base
@@ -137,6 +138,15 @@ func (s *nbdImage) Data() iter.Seq2[backup.Extent, error] {
 }
 
 func (s *nbdImage) Changes() iter.Seq2[backup.Extent, error] {
+	if s.export.Socket == nil {
+		return func(yield func(backup.Extent, error) bool) {
+			for _, e := range s.export.Changes {
+				if !yield(e, nil) {
+					return
+				}
+			}
+		}
+	}
 	return s.extents(nbd.Dirty(s.export.Bitmap), func(flags uint32) bool { return flags != 0 })
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ct/volumeserver"
+	"sauh.dev/sauh/internal/host/reflink"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
@@ -38,18 +39,23 @@ func (p *Process) addVolume(ctx context.Context, m Mount) (mount *os.File, err e
 			err = errors.Join(err, p.closeVolume(ctx, e))
 		}
 	}()
-	if err := e.open(ctx, conn); err != nil {
-		return nil, fmt.Errorf("%s: open %s: %w", e.Key, e.Image.Path, p.explain(err))
-	}
-	if err := s.addToServer(ctx, conn, e); err != nil {
-		return nil, err
+	if !e.Direct {
+		if err := e.open(ctx, conn); err != nil {
+			return nil, fmt.Errorf("%s: open %s: %w", e.Key, e.Image.Path, p.explain(err))
+		}
+		if err := s.addToServer(ctx, conn, e); err != nil {
+			return nil, err
+		}
 	}
 	served := s.serverVolume(e)
 	abort := func() { _ = volumeserver.Remove(context.WithoutCancel(ctx), s.serverSocket(), served) }
 	err = s.abortOnStorageFailure(ctx, []export{e}, abort, func() (err error) {
-		mount, err = e.mountServed(p.state.Server.PID, m)
+		mount, err = e.attachAndMount(p.state.Server.PID, m)
 		return err
 	})
+	if err == nil && e.Direct {
+		err = p.state.watchSpace(ctx, e, reflink.Path(mount))
+	}
 	if err == nil {
 		err = p.updateAdded(func(added []export) []export { return append(added, e) })
 	}
@@ -107,8 +113,14 @@ func (p *Process) closeVolume(ctx context.Context, e export) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 	defer cancel()
 	s := p.state.Spec
+	remove := func() { _ = volumeserver.Remove(ctx, s.serverSocket(), s.serverVolume(e)) } // it may not have been added
+	// the server keeps it mounted
+	if e.Direct {
+		remove()
+		return awaitDetached(ctx, e)
+	}
 	detached := awaitDetached(ctx, e)
-	_ = volumeserver.Remove(ctx, s.serverSocket(), s.serverVolume(e)) // it may not have been added
+	remove()
 	conn, err := p.QMP(ctx)
 	if err != nil {
 		return err

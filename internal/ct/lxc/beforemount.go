@@ -17,13 +17,19 @@ type Daemon interface {
 type beforeMountKey struct{}
 
 // WithBeforeMount returns a context with which [Start] calls f when qemu-storage-daemon has opened the volumes, and
-// nothing has written to them yet. An error of f aborts the start. The Daemon is usable until the container exits.
+// nothing has written to them yet. An error of f aborts the start. The Daemon is usable until the container exits. No
+// volume of such a container is direct.
 func WithBeforeMount(ctx context.Context, f func(context.Context, Daemon) error) context.Context {
 	return context.WithValue(ctx, beforeMountKey{}, f)
 }
 
+func beforeMountOf(ctx context.Context) func(context.Context, Daemon) error {
+	f, _ := ctx.Value(beforeMountKey{}).(func(context.Context, Daemon) error)
+	return f
+}
+
 func (l *launch) beforeMount(ctx context.Context) error {
-	if f, ok := ctx.Value(beforeMountKey{}).(func(context.Context, Daemon) error); ok {
+	if f := beforeMountOf(ctx); f != nil {
 		return f(ctx, &startingDaemon{l.Spec, l.conn})
 	}
 	return nil

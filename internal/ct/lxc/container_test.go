@@ -20,6 +20,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/ct/volumeserver"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
@@ -160,7 +161,8 @@ func TestAContainerRebootsIsAdoptedAndShutsDownCleanly(t *testing.T) {
 	testutil.WantErrorWith(t, Check(t.Context(), t.TempDir(), s.Mounts[0].Image), storage.ErrInUse, "in use")
 
 	root := testutil.Value(p.openVolume("rootfs"))(t)
-	testutil.Must(t, errors.Join(unix.IoctlSetInt(int(root.Fd()), fiFreeze, 0), root.Close(), p.Close()))
+	testutil.Must(t,
+		errors.Join(unix.IoctlSetInt(int(root.Fd()), volumeserver.FreezeIoctl, 0), root.Close(), p.Close()))
 	p, _, err = Adopt(t.Context(), runDir, s.VMID)
 	testutil.Must(t, err)
 	defer p.Close()

@@ -34,7 +34,7 @@ type Image struct {
 	Format storage.Format `json:"format"`
 }
 
-// export is a volume that the daemon serves.
+// export is a mounted volume. Unless it is direct, the daemon serves it.
 type export struct {
 	Key      string `json:"key"`
 	Image    Image  `json:"image"`
@@ -42,6 +42,10 @@ type export struct {
 	// ViaNBD means that the daemon exports it through NBD to the volume server (package volumeserver), and not through
 	// FUSE.
 	ViaNBD bool `json:"served,omitempty"`
+	// Direct means that the loop device is on the image, which the daemon does not open. Sequence then identifies the
+	// device.
+	Direct   bool   `json:"direct,omitempty"`
+	Sequence string `json:"sequence,omitempty"`
 	// File is where the image appears in the mount namespace of the volume server, or else of the daemon. Its random
 	// name identifies the loop device.
 	File string `json:"file"`
@@ -111,7 +115,9 @@ func newDaemon(
 	}
 	for i := range exports {
 		e := &exports[i]
-		e.QEMU = version
+		if e.QEMU = version; e.Direct {
+			continue
+		}
 		nodes, err := e.blockdevs(ctx, inherit)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", e.Key, err)

@@ -20,8 +20,12 @@ import (
 // inRootOf is the name of path in the mount namespace of a process.
 func inRootOf(pid int, path string) string { return fmt.Sprintf("/proc/%d/root%s", pid, path) }
 
-// attach creates a loop device on the export's file, in the mount namespace of the given process.
+// attach creates a loop device on the export's file, in the mount namespace of the given process, or on the image of a
+// direct volume.
 func (e *export) attach(pid int) (*os.File, error) {
+	if e.Direct {
+		return e.attachImage()
+	}
 	flag := os.O_RDWR
 	if e.ReadOnly {
 		flag = os.O_RDONLY
@@ -52,6 +56,9 @@ func (e export) attached() bool {
 		return false
 	}
 	name, err := os.ReadFile(filepath.Join("/sys/block", filepath.Base(e.Loop), "loop/backing_file"))
+	if e.Direct {
+		return err == nil && e.loopSequence() == e.Sequence
+	}
 	// The path is "/" once the storage daemon's mount namespace is gone; the device then serves nothing.
 	return err == nil && strings.Contains(string(name), filepath.Base(e.File))
 }
@@ -90,7 +97,17 @@ func (e export) mount(extra ...string) (*os.File, error) {
 		key, value, _ := strings.Cut(flag, "=")
 		options = append(options, sys.FileSystemOption{Key: key, Value: value})
 	}
-	mount, err := sys.CreateMount("ext4", options, attributes)
+	var mount *os.File
+	var err error
+	if e.Direct {
+		// If the storage fills up before the volume is frozen, the first failed write must stop the journal. The volume
+		// is then as after a power cut. A file system without a journal may refuse the option.
+		abort := sys.FileSystemOption{Key: "data_err", Value: "abort"}
+		mount, err = sys.CreateMount("ext4", append(options, abort), attributes)
+	}
+	if !e.Direct || errors.Is(err, unix.EINVAL) {
+		mount, err = sys.CreateMount("ext4", options, attributes)
+	}
 	if e.ReadOnly && errors.Is(err, unix.EROFS) { // the journal cannot be replayed
 		mount, err = sys.CreateMount("ext4", append(options, sys.FileSystemOption{Key: "norecovery"}), attributes)
 	}
@@ -126,8 +143,8 @@ func (e export) openLoop() *os.File {
 	return loop
 }
 
-// sync writes out a file system that is still mounted somewhere.
-func (e export) sync() error {
+// withRoot calls f with the root directory of a file system that is still mounted somewhere, if it is.
+func (e export) withRoot(f func(root *os.File) error) error {
 	loop := e.openLoop()
 	if loop == nil {
 		return nil
@@ -143,7 +160,7 @@ func (e export) sync() error {
 		return err
 	}
 	defer root.Close()
-	return unix.Syncfs(int(root.Fd()))
+	return f(root)
 }
 
 // traffic returns the bytes that the loop device has read and written for this export.

@@ -126,7 +126,7 @@ func (p *Process) finish(serving context.Context) {
 		return
 	}
 	_ = p.daemon.DiscardUnsentOnExit(p.state.Daemon.PID) // it has usually exited
-	for killCgroup(p.ctx, p.state.Cgroup) != nil {
+	for p.current().kill(p.ctx) != nil {
 		if !wait.Sleep(p.ctx, time.Second) {
 			return
 		}
@@ -155,6 +155,15 @@ func (p *Process) currentLocked() state {
 }
 
 func (p *Process) exports() []export { return p.current().Exports }
+
+func (p *Process) export(key string) (export, error) {
+	for _, e := range p.exports() {
+		if e.Key == key {
+			return e, nil
+		}
+	}
+	return export{}, model.Errorf(model.ErrNotFound, "%s is not mounted in container %s", key, p.state.Spec.VMID)
+}
 
 // PID is the process ID of LXC's monitor, which stays the same when the container reboots.
 func (p *Process) PID() int { return p.state.Monitor.PID }

@@ -25,7 +25,7 @@ func (s Spec) serverSocket() string { return s.path(socketDir, "server") }
 // export describes a volume of a running container.
 func (s Spec) export(m Mount) export {
 	e := newExport(s.path(exportDir), m.Key, m.Image, m.ReadOnly)
-	e.ViaNBD, e.Redirectable = true, !m.ReadOnly
+	e.Direct, e.ViaNBD, e.Redirectable = m.Direct, !m.Direct, !m.Direct && !m.ReadOnly
 	return e
 }
 
@@ -84,6 +84,9 @@ func (l *launch) startServer(ctx context.Context) error {
 	l.Server, _ = identify(cmd.Process.Pid) // if it has exited, the first request fails
 	go func() { _ = cmd.Wait() }()          // the Process watches it
 	for _, e := range l.Exports {
+		if e.Direct {
+			continue
+		}
 		if err := s.addToServer(ctx, l.conn, e); err != nil {
 			return err
 		}
@@ -138,8 +141,9 @@ func (s Spec) storageFailure(exports []export) error {
 	return nil
 }
 
-// mountServed mounts the file that the volume server with the given process ID provides. The mount is not attached.
-func (e *export) mountServed(server int, m Mount) (*os.File, error) {
+// attachAndMount mounts a volume of a container whose volume server has the given process ID. The mount is not attached
+// to any directory.
+func (e *export) attachAndMount(server int, m Mount) (*os.File, error) {
 	loop, err := e.attach(server)
 	if err != nil {
 		return nil, err
@@ -157,6 +161,9 @@ func (e *export) mountServed(server int, m Mount) (*os.File, error) {
 // resize changes the size of a volume in the daemon. An NBD export forbids that, so it is replaced, and the volume
 // server holds requests meanwhile.
 func (p *Process) resize(ctx context.Context, e export, size int64) error {
+	if e.Direct {
+		return e.growImage(size)
+	}
 	conn, err := p.QMP(ctx)
 	if err != nil {
 		return err
@@ -183,7 +190,7 @@ func (p *Process) Reexport(ctx context.Context) error {
 	defer p.exportMu.Unlock()
 	conn, err := p.QMP(ctx)
 	for _, e := range p.exports() {
-		if err == nil {
+		if err == nil && !e.Direct {
 			err = p.state.Spec.serve(ctx, conn, e)
 		}
 	}

@@ -68,6 +68,9 @@ type Mount struct {
 	KeepAttrs bool `json:"keep_attrs,omitempty"`
 	// Quota prepares a writable volume of a privileged container for user and group quotas.
 	Quota bool `json:"quota,omitempty"`
+	// Direct asks for the kernel to access the image itself, which is only safe if no other node can write to it. In
+	// [Process.Spec], it is set only for the volumes that qualified.
+	Direct bool `json:"direct,omitempty"`
 }
 
 // Bind reports whether the mount is a directory or a block device of the node.

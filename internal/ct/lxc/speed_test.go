@@ -15,6 +15,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/host/reflink"
+	"sauh.dev/sauh/internal/host/reflink/reflinktest"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
@@ -22,9 +24,9 @@ import (
 )
 
 // benchVolume returns a raw volume whose file system needs no further initialization.
-func benchVolume(b *testing.B, key string) Mount {
+func benchVolume(b *testing.B, dir, key string) Mount {
 	b.Helper()
-	img := Image{filepath.Join(b.TempDir(), key+".raw"), storage.Raw}
+	img := Image{filepath.Join(dir, key+".raw"), storage.Raw}
 	output(b, "mkfs.ext4", "-q", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0", img.Path, "2G")
 	return Mount{Key: key, Volume: "test:" + key, Image: img, Path: "/" + key}
 }
@@ -87,41 +89,51 @@ func postgres(b *testing.B, dir string) func() float64 {
 	}
 }
 
-// compare alternates between two measurements, and checks the ratio of their medians.
+// compare alternates between two measurements, and checks the ratio of their medians unless target is 0.
 func compare(b *testing.B, what string, target float64, own, baseline func() float64) {
 	b.Helper()
 	var owns, baselines []float64
 	for range figure.Runs(2) {
 		owns, baselines = append(owns, own()), append(baselines, baseline())
 	}
-	figure.Median("volume/"+what, owns, "").Against(figure.Median("", baselines, "").Value).AtLeast(target).Report(b)
+	result := figure.Median("volume/"+what, owns, "").Against(figure.Median("", baselines, "").Value)
+	if target > 0 {
+		result = result.AtLeast(target)
+	}
+	result.Report(b)
 }
 
-// The baseline is ext4 on a loop device with direct I/O, on the same storage. The workloads run outside the container,
-// on its mounted volume.
+// The baseline is ext4 on a loop device with direct I/O, on the same XFS. The workloads run outside the container, on
+// its mounted volumes.
 func BenchmarkVolume(b *testing.B) {
-	s, slow := newSpec(b), benchVolume(b, "mp1")
+	xfs := reflinktest.Dir(b, 16<<30)
+	s, direct, slow := newSpec(b), benchVolume(b, xfs, "mp0"), benchVolume(b, b.TempDir(), "mp1")
+	direct.Direct = true
 	store := onFaultyStorage(b, &slow)
-	s.Mounts = append(s.Mounts, benchVolume(b, "mp0"), slow)
+	s.Mounts = append(s.Mounts, direct, slow, benchVolume(b, xfs, "mp2"))
 	p := start(b, s)
-	image := testutil.Value(os.OpenFile(benchVolume(b, "plain").Image.Path, os.O_RDWR, 0))(b)
+	image := testutil.Value(os.OpenFile(benchVolume(b, xfs, "plain").Image.Path, os.O_RDWR, 0))(b)
 	defer image.Close()
 	loop := testutil.Value(sys.AttachDirectLoop(image))(b)
 	defer loop.Close()
-	own, plain := mountAt(b, p.exports()[1].Loop, "/run/own"), mountAt(b, loop.Name(), "/run/plain")
+	own, plain := mountAt(b, p.LoopDevice("mp0"), "/run/own"), mountAt(b, loop.Name(), "/run/plain")
+	served := mountAt(b, p.LoopDevice("mp2"), "/run/served")
 	for _, c := range []struct {
 		what, pattern, size string
 		depth               int
-		target              float64
+		servedTarget        float64
 	}{
 		{"4 KiB random reads per second, depth 32", "randread", "4k", 32, 0.3},
 		{"4 KiB random writes per second, depth 32", "randwrite", "4k", 32, 0.3},
 		{"sequential read in MiB/s, depth 1", "read", "1M", 1, 0.8},
 		{"sequential read in MiB/s, depth 8", "read", "1M", 8, 0.8},
 	} {
+		in := func(dir string) func() float64 {
+			return func() float64 { return fio(b, dir, c.pattern, c.size, c.depth) }
+		}
 		b.Run(c.pattern+strconv.Itoa(c.depth), func(b *testing.B) {
-			compare(b, c.what, c.target, func() float64 { return fio(b, own, c.pattern, c.size, c.depth) },
-				func() float64 { return fio(b, plain, c.pattern, c.size, c.depth) })
+			compare(b, c.what, 0.9, in(own), in(plain))
+			compare(b, "storage daemon/"+c.what, c.servedTarget, in(served), in(plain))
 		})
 	}
 	b.Run("latency", func(b *testing.B) {
@@ -139,7 +151,16 @@ func BenchmarkVolume(b *testing.B) {
 		}
 	})
 	b.Run("pgbench", func(b *testing.B) {
-		compare(b, "pgbench transactions per second", 0.8, postgres(b, own), postgres(b, plain))
+		baseline := postgres(b, plain)
+		compare(b, "pgbench transactions per second", 0.9, postgres(b, own), baseline)
+		compare(b, "storage daemon/pgbench transactions per second", 0.8, postgres(b, served), baseline)
+	})
+	b.Run("snapshot", func(b *testing.B) {
+		compare(b, "writes after a snapshot", 0, func() float64 {
+			clone := testutil.Value(reflink.Clone(direct.Image.Path))(b)
+			defer clone.Close()
+			return fio(b, own, "randwrite", "4k", 32)
+		}, func() float64 { return fio(b, plain, "randwrite", "4k", 32) })
 	})
 	const limitMiB = 30
 	var total float64

@@ -66,6 +66,8 @@ func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Proc
 		o.Logf = func(string, ...any) {}
 	}
 	l := &launch{StartOptions: o, Spec: s, Cgroup: group, Started: time.Now()}
+	l.AllowsDirect = beforeMountOf(ctx) == nil
+	l.Spec.Mounts = l.decideDirect(s.Mounts...)
 	// Killing the storage daemon also ends this process's own I/O on the volumes.
 	stop := context.AfterFunc(ctx, func() { _ = group.Kill() })
 	p, err := l.run(ctx)
@@ -151,6 +153,14 @@ func (l *launch) run(ctx context.Context) (_ *Process, err error) {
 	}); err != nil {
 		return nil, err
 	}
+	for _, e := range l.directExports() {
+		if err := l.watchSpace(ctx, e, s.volumePath(l.Monitor.PID, e.Key)); err != nil {
+			if _, gone := os.Stat(s.volumePath(l.Monitor.PID, e.Key)); gone != nil {
+				return nil, l.exitedEarly()
+			}
+			return nil, err
+		}
+	}
 	if l.Paused && l.Cgroup.Child(payloadCgroup).Freeze() != nil {
 		return nil, l.exitedEarly()
 	}
@@ -181,7 +191,7 @@ func (l *launch) undo(ctx context.Context) error {
 		cancel()
 		_ = l.conn.Close()
 	}
-	if err := killCgroup(ctx, l.Cgroup); err != nil {
+	if err := l.kill(ctx); err != nil {
 		return fmt.Errorf("clean up after the failed start: %w", err)
 	}
 	return errors.Join(removeCgroups(l.Cgroup), os.RemoveAll(l.Spec.path()))
@@ -244,7 +254,7 @@ func (l *launch) mountVolumes(t *mountTree) error {
 	for i := range l.Exports {
 		e := &l.Exports[i]
 		m := l.Spec.Mounts[slices.IndexFunc(l.Spec.Mounts, func(m Mount) bool { return m.Key == e.Key })]
-		mount, err := e.mountServed(l.Server.PID, m)
+		mount, err := e.attachAndMount(l.Server.PID, m)
 		if err != nil {
 			return err
 		}

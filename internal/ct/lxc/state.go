@@ -10,7 +10,10 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ct/volumeserver"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -29,6 +32,8 @@ type state struct {
 	// Server is the volume server, the process that backs the loop devices.
 	Server  processIdentity `json:"server,omitzero"`
 	Exports []export        `json:"exports"`
+	// AllowsDirect is set unless all writes must pass through the storage daemon.
+	AllowsDirect bool `json:"allows_direct,omitempty"`
 }
 
 func (st state) write() error {
@@ -144,7 +149,7 @@ func adopt(ctx context.Context, runDir string, id model.VMID) (_ *Process, ended
 	}
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
-	if err := killCgroup(ctx, st.Cgroup); err != nil {
+	if err := st.kill(ctx); err != nil {
 		return nil, state{}, fmt.Errorf("kill the remaining processes of container %s: %w", id, err)
 	}
 	if err := os.RemoveAll(where.path()); err != nil {
@@ -180,6 +185,9 @@ func (st state) unmount(ctx context.Context) error {
 			return err
 		}
 	}
+	for _, e := range st.directExports() { // if the server does not respond, the caller kills it
+		_ = volumeserver.Remove(ctx, st.Spec.serverSocket(), st.Spec.serverVolume(e))
+	}
 	for _, name := range []string{startCgroup, monitorCgroup, payloadCgroup} {
 		if err := killCgroup(ctx, st.Cgroup.Child(name)); err != nil {
 			return err
@@ -190,7 +198,7 @@ func (st state) unmount(ctx context.Context) error {
 	err := awaitDetached(wait, st.Exports...)
 	if err != nil && ctx.Err() == nil { // a process of the node has a file open
 		for _, e := range st.Exports {
-			err = errors.Join(err, e.sync())
+			err = errors.Join(err, e.withRoot(func(root *os.File) error { return unix.Syncfs(int(root.Fd())) }))
 		}
 	}
 	return err

@@ -2,6 +2,9 @@
 // export, it keeps many requests in flight, and it holds a request that fails: it repeats the request until the storage
 // is back, so that the file system above never sees the error.
 //
+// A direct volume, which the kernel accesses without the server, gets two other services: protection from a full
+// storage ([Watch]), and change tracking between backups ([Keep]).
+//
 // The server is a process of its own, because it must outlive the agent (Sauh's per-node service) and be frozen with
 // its container. Start reading with [Command] and [Add].
 package volumeserver
@@ -59,20 +62,24 @@ type Volume struct {
 
 type request struct {
 	Volume
-	Remove bool
+	// At most one of these is set. With none, the request is that of Add.
+	Remove        bool
+	Watch         *Direct `json:",omitempty"`
+	Compare, Keep *Clone  `json:",omitempty"`
 }
 
 // Add makes the server that listens on socket present v.
 func Add(ctx context.Context, socket string, v Volume) error {
-	return send(ctx, socket, request{Volume: v})
+	return send(ctx, socket, request{Volume: v}, nil)
 }
 
-// Remove undoes [Add]. Requests that are in flight or held fail.
+// Remove undoes [Add] or [Watch]. Requests that are in flight or held fail, and a direct volume is thawed.
 func Remove(ctx context.Context, socket string, v Volume) error {
-	return send(ctx, socket, request{Volume: v, Remove: true})
+	return send(ctx, socket, request{Volume: v, Remove: true}, nil)
 }
 
-func send(ctx context.Context, socket string, r request) error {
+// send decodes the response into result, unless that is nil.
+func send(ctx context.Context, socket string, r request, result any) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
 	if err != nil {
 		return fmt.Errorf("connect to the volume server: %w", err)
@@ -80,8 +87,12 @@ func send(ctx context.Context, socket string, r request) error {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	var refusal string
+	responses := json.NewDecoder(conn)
 	if err = json.NewEncoder(conn).Encode(r); err == nil {
-		err = json.NewDecoder(conn).Decode(&refusal)
+		err = responses.Decode(&refusal)
+	}
+	if err == nil && refusal == "" && result != nil {
+		err = responses.Decode(result)
 	}
 	if err != nil {
 		return fmt.Errorf("the volume server does not respond: %w", errors.Join(context.Cause(ctx), err))
@@ -127,14 +138,43 @@ type server struct {
 	ended chan error
 	// stops has the context.CancelFunc of each Volume.
 	stops sync.Map
+	// direct has the *directVolume of each Volume that is watched.
+	direct sync.Map
 }
 
 func (s *server) handle(conn net.Conn) {
 	defer conn.Close()
 	var r request
+	var result any
 	err := json.NewDecoder(conn).Decode(&r)
+	if err == nil {
+		result, err = s.execute(r)
+	}
+	refusal := ""
+	if err != nil {
+		refusal = err.Error()
+	}
+	out := json.NewEncoder(conn)
+	_, _ = out.Encode(refusal), out.Encode(result) //nolint:errchkjson // the client reports a missing response
+}
+
+func (s *server) execute(r request) (result any, err error) {
+	found, _ := s.direct.Load(r.Volume)
+	direct, isDirect := found.(*directVolume)
 	switch {
-	case err != nil:
+	case r.Watch != nil:
+		if direct, err = watch(r.Volume, *r.Watch); err == nil {
+			s.direct.Store(r.Volume, direct)
+		}
+	case (r.Compare != nil || r.Keep != nil) && !isDirect:
+		err = errors.New("the volume is no longer mounted")
+	case r.Compare != nil:
+		result, err = direct.bases.compare(*r.Compare)
+	case r.Keep != nil:
+		err = direct.bases.keep(*r.Keep)
+	case r.Remove && isDirect:
+		direct.stop()
+		s.direct.Delete(r.Volume)
 	case r.Remove:
 		stop, _ := s.stops.LoadAndDelete(r.Volume)
 		if stop, ok := stop.(context.CancelFunc); ok {
@@ -144,11 +184,7 @@ func (s *server) handle(conn net.Conn) {
 	default:
 		err = s.present(r.Volume)
 	}
-	refusal := ""
-	if err != nil {
-		refusal = err.Error()
-	}
-	_ = json.NewEncoder(conn).Encode(refusal) //nolint:errchkjson // the client reports a missing answer
+	return result, err
 }
 
 // present mounts the file of a volume, and serves it in the background until it is unmounted.

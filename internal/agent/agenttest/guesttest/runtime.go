@@ -200,16 +200,18 @@ type servedContainer struct{ *guest.Process }
 
 var errNoDaemon = errors.New("a simulated container has no storage daemon")
 
-func (c servedContainer) PID() int                                        { return c.Info().PID }
-func (c servedContainer) DaemonPID() int                                  { return c.PID() }
-func (c servedContainer) SocketDir() string                               { return "" }
-func (c servedContainer) NBDSocket() string                               { return "" }
-func (c servedContainer) Volumes() []disks.ServedVolume                   { return nil }
-func (c servedContainer) CheckListed([]pveconf.Mount) error               { return nil }
-func (c servedContainer) FreezeFilesystems(context.Context) error         { return nil }
-func (c servedContainer) Thaw(context.Context) error                      { return nil }
-func (c servedContainer) Execute(context.Context, string, any, any) error { return errNoDaemon }
-func (c servedContainer) Grow(context.Context, string, int64) error       { return errNoDaemon }
+func (c servedContainer) PID() int                                               { return c.Info().PID }
+func (c servedContainer) Volumes() []disks.ServedVolume                          { return nil }
+func (c servedContainer) CheckListed([]pveconf.Mount) error                      { return nil }
+func (c servedContainer) FreezeFilesystems(context.Context) error                { return nil }
+func (c servedContainer) Thaw(context.Context) error                             { return nil }
+func (c servedContainer) Copier(string) disks.VolumeCopier                       { return nil }
+func (c servedContainer) SnapshotImages(context.Context, string, []string) error { return errNoDaemon }
+
+func (c servedContainer) DeleteImageSnapshot(context.Context, string, string) error {
+	return errNoDaemon
+}
+func (c servedContainer) Grow(context.Context, string, int64) error { return errNoDaemon }
 
 func (c servedContainer) Halt(ctx context.Context, timeout time.Duration) error {
 	return c.Shutdown(ctx, timeout)

@@ -88,7 +88,7 @@ func (s containers) plan(ctx context.Context, j *job) error {
 // chooseFormats selects volume formats that support snapshots if those of the original container did.
 func (s containers) chooseFormats(j *job) error {
 	for i, v := range j.volumes {
-		format, err := s.Creator.ContainerFormat(v.storage, provision.FormatLike(j.saved.Config, v.key))
+		format, err := s.Creator.ContainerFormat(v.storage, s.Creator.FormatLike(j.saved.Config, v.key))
 		if err != nil {
 			return err
 		}

@@ -186,7 +186,7 @@ func (s *Service) grow(ctx context.Context, p Process, volume string, size int64
 		return err
 	}
 	return runToCompletion(ctx, "the resize", logf, func(ctx context.Context) error {
-		return doLong(ctx, machine{p}, "block_resize", map[string]any{"node-name": node, "size": size})
+		return machine{p}.imageServer().doLong(ctx, "block_resize", map[string]any{"node-name": node, "size": size})
 	})
 }
 

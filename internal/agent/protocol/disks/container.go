@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -27,15 +28,12 @@ type Containers interface {
 type Container interface {
 	// PID identifies this run of the container.
 	PID() int
-	// DaemonPID is the process of its qemu-storage-daemon, which serves its volumes.
-	DaemonPID() int
-	// SocketDir is a private directory of its storage daemon.
-	SocketDir() string
-	// NBDSocket is the path of that daemon's NBD socket.
-	NBDSocket() string
-	// Execute runs a QMP command in its storage daemon.
-	Execute(ctx context.Context, command string, args, out any) error
 	Volumes() []ServedVolume
+	// SnapshotImages creates an internal snapshot of qcow2 volumes, atomically. DeleteImageSnapshot is idempotent.
+	SnapshotImages(ctx context.Context, name string, keys []string) error
+	DeleteImageSnapshot(ctx context.Context, name, key string) error
+	// Copier returns the same copier for a volume until the container stops.
+	Copier(key string) VolumeCopier
 	// CheckListed returns an error if it uses a volume that its configuration lacks.
 	CheckListed(mounts []pveconf.Mount) error
 	// FreezeFilesystems writes out all file systems and blocks writes until Thaw, or until the agent (the per-node
@@ -52,12 +50,22 @@ type Container interface {
 	End(ctx context.Context) error
 }
 
-// ServedVolume is a volume that a container's storage daemon has open.
+// VolumeCopier copies a volume that is in use, in passes. Each writes [storage.Changes] to w, and returns the number of
+// bytes that it read. The copy is consistent after a pass during which nothing wrote.
+type VolumeCopier interface {
+	// SendAll sends all data.
+	SendAll(ctx context.Context, w io.Writer) (int64, error)
+	// SendChanges sends what was written since the previous pass began. After an error, only SendAll can complete the
+	// copy.
+	SendChanges(ctx context.Context, w io.Writer) (int64, error)
+	// End stops tracking writes, even if that began before an agent restart. It is idempotent.
+	End(ctx context.Context) error
+}
+
+// ServedVolume is a volume that a running container has mounted.
 type ServedVolume struct {
 	Key, Volume string
-	// Node is its block node.
-	Node     string
-	ReadOnly bool
+	ReadOnly    bool
 }
 
 // container implements volumeHolder.
@@ -68,12 +76,6 @@ type container struct {
 
 func (c container) guest() model.VMID { return c.id }
 
-func (c container) do(ctx context.Context, command string, args, out any) error {
-	return c.Execute(ctx, command, args, out)
-}
-
-func (c container) pid() int { return c.DaemonPID() }
-
 func (c container) served(volume string) (ServedVolume, bool) {
 	for _, v := range c.Volumes() {
 		if v.Volume == volume {
@@ -83,11 +85,23 @@ func (c container) served(volume string) (ServedVolume, bool) {
 	return ServedVolume{}, false
 }
 
-func (c container) nodeOf(volume string) string {
-	if v, _ := c.served(volume); !v.ReadOnly {
-		return v.Node
+func (c container) snapshotImages(ctx context.Context, name string, all []disk) error {
+	var keys []string
+	for _, d := range all {
+		v, _ := c.served(d.volume)
+		keys = append(keys, v.Key)
 	}
-	return ""
+	return c.SnapshotImages(ctx, name, keys)
+}
+
+func (c container) deleteImageSnapshot(ctx context.Context, name string, d disk) error {
+	v, _ := c.served(d.volume)
+	return c.DeleteImageSnapshot(ctx, name, v.Key)
+}
+
+func (c container) hasWritable(d disk) bool {
+	v, mounted := c.served(d.volume)
+	return mounted && !v.ReadOnly
 }
 
 func (c container) volumes(writable bool) (all []string) {
@@ -157,7 +171,6 @@ func (s *Service) growContainer(
 	}
 	if open {
 		err = runToCompletion(ctx, "the resize", logf, func(ctx context.Context) error {
-			defer storage.WatchProcess(ctx, c.pid())()
 			return c.Grow(ctx, served.Key, size)
 		})
 	} else {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -68,24 +67,26 @@ func (f *fakeContainers) ResetIdentity(_ context.Context, id model.VMID, conf *p
 
 func (f *fakeContainers) Volumes() (all []disks.ServedVolume) {
 	for _, d := range f.b.conf(firstContainer).Drives() {
-		all = append(all, disks.ServedVolume{Key: d.Key, Volume: d.Volume, Node: "node-" + d.Key, ReadOnly: d.ReadOnly})
+		all = append(all, disks.ServedVolume{Key: d.Key, Volume: d.Volume, ReadOnly: d.ReadOnly})
 	}
 	return all
 }
 
-func (f *fakeContainers) Execute(_ context.Context, command string, _, _ any) error {
-	return f.call("%s", command)
+func (f *fakeContainers) SnapshotImages(_ context.Context, _ string, keys []string) error {
+	return f.call("snapshot %d images", len(keys))
+}
+
+func (f *fakeContainers) DeleteImageSnapshot(context.Context, string, string) error {
+	return f.call("delete snapshot")
 }
 
 func (f *fakeContainers) Grow(_ context.Context, key string, size int64) error {
 	return f.call("grow %s to %d", key, size)
 }
 
-func (f *fakeContainers) NBDSocket() string                         { return "" }
 func (f *fakeContainers) CheckListed([]pveconf.Mount) error         { return nil }
-func (f *fakeContainers) DaemonPID() int                            { return os.Getpid() }
 func (f *fakeContainers) PID() int                                  { return 1 }
-func (f *fakeContainers) SocketDir() string                         { return "" }
+func (f *fakeContainers) Copier(string) disks.VolumeCopier          { return nil }
 func (f *fakeContainers) FreezeFilesystems(context.Context) error   { return f.call("freeze") }
 func (f *fakeContainers) Thaw(context.Context) error                { return f.call("thaw") }
 func (f *fakeContainers) Halt(context.Context, time.Duration) error { return f.call("halt") }
@@ -124,11 +125,11 @@ func TestAContainerIsFrozenOnlyWhileItsSnapshotIsTaken(t *testing.T) {
 	b.write(200, 10)
 	f.running = true
 	b.snapshot(200, "running", false)
-	f.want("freeze, transaction, thaw")
+	f.want("freeze, snapshot 2 images, thaw")
 
-	const undo = "thaw, blockdev-snapshot-delete-internal-sync, blockdev-snapshot-delete-internal-sync"
+	const undo = "thaw, delete snapshot, delete snapshot"
 	for failing, want := range map[string]string{
-		"freeze": "freeze, thaw, ", "transaction": "freeze, transaction, thaw, ",
+		"freeze": "freeze, thaw, ", "snapshot 2 images": "freeze, snapshot 2 images, thaw, ",
 	} {
 		f.failing = failing
 		if err := b.Snapshot(t.Context(), 200, disks.SnapshotRequest{Name: "failed"}, t.Logf); err == nil {

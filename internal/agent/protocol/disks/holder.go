@@ -6,18 +6,19 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// volumeHolder is the process that has a running guest's volumes open: a VM's QEMU, or a container's
-// qemu-storage-daemon.
+// volumeHolder is a running guest, which has its volumes open.
 type volumeHolder interface {
-	do(ctx context.Context, command string, args, out any) error
 	guest() model.VMID
-	// pid is the process that executes the commands.
-	pid() int
-	// nodeOf is the block node of a volume that the guest may write, "" if it has none.
-	nodeOf(volume string) string
+	// hasWritable reports whether the guest may write to a disk.
+	hasWritable(d disk) bool
+	// snapshotImages and deleteImageSnapshot are the methods of [ImageServer], for such disks.
+	snapshotImages(ctx context.Context, name string, all []disk) error
+	deleteImageSnapshot(ctx context.Context, name string, d disk) error
 	// volumes lists the open volumes, or only those that the guest may write.
 	volumes(writable bool) []string
 	// pause holds back the guest's writes until resume is called. After an error there is nothing to resume.
@@ -46,26 +47,51 @@ func vmOf(h volumeHolder) Process {
 	return m.Process
 }
 
-// createInternalSnapshots creates internal snapshots of disks in one QEMU transaction, which cannot be interrupted.
-func createInternalSnapshots(ctx context.Context, h volumeHolder, all []disk, name string, logf Logf) error {
-	var actions []any
-	for _, d := range all {
-		actions = append(actions, map[string]any{
-			"type": "blockdev-snapshot-internal-sync",
-			"data": map[string]string{"device": h.nodeOf(d.volume), "name": name},
-		})
-	}
-	return runStep(ctx, logf, func(ctx context.Context) error {
-		return doLong(ctx, h, "transaction", map[string]any{"actions": actions})
+// ImageServer is a QEMU or a storage daemon. Only it can change the internal snapshots of the qcow2 images that it has
+// open.
+type ImageServer struct {
+	block.Executor
+	PID int
+}
+
+// doLong sends a command to which QEMU responds only when it has done all the work, and waits while QEMU does I/O.
+func (s ImageServer) doLong(ctx context.Context, command string, args any) error {
+	return storage.RunWithStallTimeout(ctx, func(ctx context.Context) error {
+		defer storage.WatchProcess(ctx, s.PID)()
+		return s.Execute(ctx, command, args, nil)
 	})
 }
 
-// deleteInternalSnapshot is idempotent.
-func deleteInternalSnapshot(ctx context.Context, h volumeHolder, d disk, name string) error {
-	args := map[string]string{"device": h.nodeOf(d.volume), "name": name}
-	err := doLong(ctx, h, "blockdev-snapshot-delete-internal-sync", args)
+// Snapshot creates an internal snapshot of block nodes in one transaction, which cannot be interrupted.
+func (s ImageServer) Snapshot(ctx context.Context, name string, nodes []string) error {
+	var actions []any
+	for _, node := range nodes {
+		actions = append(actions, map[string]any{
+			"type": "blockdev-snapshot-internal-sync", "data": map[string]string{"device": node, "name": name},
+		})
+	}
+	return s.doLong(ctx, "transaction", map[string]any{"actions": actions})
+}
+
+// DeleteSnapshot is idempotent.
+func (s ImageServer) DeleteSnapshot(ctx context.Context, name, node string) error {
+	err := s.doLong(ctx, "blockdev-snapshot-delete-internal-sync", map[string]string{"device": node, "name": name})
 	if refusal, ok := errors.AsType[*qmp.Error](err); ok && strings.Contains(refusal.Desc, "does not exist") {
 		return nil
 	}
 	return err
+}
+
+func (m machine) imageServer() ImageServer { return ImageServer{m, m.PID()} }
+
+func (m machine) snapshotImages(ctx context.Context, name string, all []disk) error {
+	var nodes []string
+	for _, d := range all {
+		nodes = append(nodes, m.nodeOf(d.volume))
+	}
+	return m.imageServer().Snapshot(ctx, name, nodes)
+}
+
+func (m machine) deleteImageSnapshot(ctx context.Context, name string, d disk) error {
+	return m.imageServer().DeleteSnapshot(ctx, name, m.nodeOf(d.volume))
 }

@@ -57,14 +57,6 @@ func (s *Service) writeCommitLock(ctx context.Context, id model.VMID, what strin
 	return s.Files.Edit(context.WithoutCancel(ctx), id, what, f)
 }
 
-// doLong sends a command to which QEMU responds only when it has done all the work, and waits while QEMU does I/O.
-func doLong(ctx context.Context, h volumeHolder, command string, args any) error {
-	return storage.RunWithStallTimeout(ctx, func(ctx context.Context) error {
-		defer storage.WatchProcess(ctx, h.pid())()
-		return h.do(ctx, command, args, nil)
-	})
-}
-
 // syncImage makes what has been written to an image durable, unless only QEMU can open it.
 func syncImage(ctx context.Context, path string) error {
 	if !filepath.IsAbs(path) {

@@ -24,8 +24,6 @@ func (m machine) do(ctx context.Context, command string, args, out any) error {
 	return conn.Execute(ctx, command, args, out)
 }
 
-func (m machine) pid() int { return m.PID() }
-
 func (m machine) guest() model.VMID { return m.Spec().VMID }
 
 // Execute implements dirty.QEMU.

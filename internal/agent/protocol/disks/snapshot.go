@@ -263,7 +263,7 @@ func (s *Service) takeConsistent(
 ) error {
 	var byQEMU, byDriver []disk
 	for _, d := range all {
-		if by[d.key] == storage.ByQEMU && h.nodeOf(d.volume) != "" {
+		if by[d.key] == storage.ByQEMU && h.hasWritable(d) {
 			byQEMU = append(byQEMU, d)
 		} else {
 			byDriver = append(byDriver, d)
@@ -277,7 +277,8 @@ func (s *Service) takeConsistent(
 			return err
 		}
 		logf("creating QEMU snapshot of %d disks", len(byQEMU))
-		if err := createInternalSnapshots(ctx, h, byQEMU, name, logf); err != nil {
+		err := runStep(ctx, logf, func(ctx context.Context) error { return h.snapshotImages(ctx, name, byQEMU) })
+		if err != nil {
 			return err
 		}
 	}
@@ -408,11 +409,11 @@ func (s *Service) deleteSnapshot(ctx context.Context, h volumeHolder, d disk, na
 	}
 	return s.withCapability(d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 		by, err := snaps.SnapshotMaker(ctx, d.volume)
-		if err == nil && h != nil && by == storage.ByQEMU && h.nodeOf(d.volume) != "" {
+		if err == nil && h != nil && by == storage.ByQEMU && h.hasWritable(d) {
 			if err := s.suspendReplication(ctx, h); err != nil {
 				return err
 			}
-			return deleteInternalSnapshot(ctx, h, d, name)
+			return h.deleteImageSnapshot(ctx, name, d)
 		}
 		return snaps.DeleteSnapshot(ctx, d.volume, name)
 	})

@@ -43,8 +43,9 @@ type session struct {
 	result capture.Capture
 	// container is nil if the container is stopped.
 	container *Container
-	// live is nil if nothing writes the volumes.
-	live *capture.Live
+	// live has the volumes that the storage daemon writes, and clones the direct ones. Each is nil if there are none.
+	live   *capture.Live
+	clones *clones
 	// unmount is nil unless the volumes are mounted as a file tree for an archive.
 	unmount func()
 }
@@ -71,7 +72,9 @@ func (s *session) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if s.live == nil {
+	if s.clones != nil {
+		s.result.Confirm = s.clones.confirm
+	} else if s.live == nil {
 		s.result.Confirm = s.Idle.ConfirmIdle(s.ID)
 	}
 	for i, v := range volumes {
@@ -81,6 +84,11 @@ func (s *session) begin(ctx context.Context) error {
 			if disk, export, err = s.live.Export(at, v.Key); err != nil {
 				return err
 			}
+		} else if s.clones.has(v.Key) {
+			if disk, export, err = s.clones.export(ctx, v.Key); err != nil {
+				return err
+			}
+			volumes[i].Image.Path = export.Path
 		}
 		if volumes[i].Socket, volumes[i].Export = export.Socket, export.Name; !s.Tree {
 			s.result.Disks, s.result.Exports[v.Key] = append(s.result.Disks, disk), export
@@ -128,8 +136,8 @@ func (s *session) includes(volume string) bool {
 	return false
 }
 
-// openView starts a point-in-time view of the included volumes that the running container can write to, and returns
-// their keys.
+// openView starts a point-in-time view of the included volumes that the running container can write to. It returns the
+// keys of those in s.live.
 func (s *session) openView(ctx context.Context) (keys []string, err error) {
 	if s.container == nil {
 		return nil, nil
@@ -137,38 +145,61 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 	if err := s.container.CheckListed(s.Config.Container().Mounts); err != nil {
 		return nil, err
 	}
-	space, err := s.Scratch.Reserve(ctx, s.ID, s.Fleecing, s.Logf)
-	if err != nil {
-		return nil, err
-	}
-	var all []dirty.Disk
-	for _, m := range s.container.writableMounts() {
-		if !s.includes(m.Volume) {
-			continue
+	var served, direct []lxc.Mount
+	for _, m := range s.container.Spec().Mounts {
+		switch {
+		case m.Bind() || m.ReadOnly || !s.includes(m.Volume):
+		case m.Direct:
+			direct = append(direct, m)
+		default:
+			served, keys = append(served, m), append(keys, m.Key)
 		}
-		d := s.container.disk(m)
-		d.Scratch = space.For(m.Volume)
-		all, keys = append(all, d), append(keys, m.Key)
 	}
-	if len(all) == 0 {
+	if len(served)+len(direct) == 0 {
 		return nil, nil
 	}
 	if s.Pause {
 		s.Logf("the container is not suspended: freezing its file systems for an instant gives the same result")
+	}
+	quiesce := func(begin func(context.Context) error) error {
+		return s.whileFrozen(ctx, func(ctx context.Context) (err error) {
+			if s.clones, err = cloneImages(s.container, direct, s.Track); err != nil {
+				return err
+			}
+			return begin(ctx)
+		})
+	}
+	if len(served) == 0 {
+		return nil, quiesce(func(context.Context) error { return nil })
+	}
+	return keys, s.openLive(ctx, served, quiesce)
+}
+
+// openLive starts the view of the volumes that the storage daemon serves. quiesce is as for dirty.Open.
+func (s *session) openLive(
+	ctx context.Context, served []lxc.Mount, quiesce func(func(context.Context) error) error,
+) error {
+	space, err := s.Scratch.Reserve(ctx, s.ID, s.Fleecing, s.Logf)
+	if err != nil {
+		return err
+	}
+	var all []dirty.Disk
+	for _, m := range served {
+		d := s.container.disk(m)
+		d.Scratch = space.For(m.Volume)
+		all = append(all, d)
 	}
 	// scheduled replication does not use qemu-storage-daemon, so the view need not wait for it
 	syncs := new(arbiter.Disks)
 	if all := s.Idle.Disks; all.Synchronous != nil && all.Synchronous.Replicates(s.ID) {
 		syncs = all.Arbiters.Of(s.ID)
 	}
-	view, err := dirty.Open(ctx, syncs, all, s.Track, func(begin func(context.Context) error) error {
-		return s.whileFrozen(ctx, begin)
-	})
+	view, err := dirty.Open(ctx, syncs, all, s.Track, quiesce)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	s.live = capture.Watch(ctx, view, space)
-	return keys, nil
+	return nil
 }
 
 func (s *session) whileFrozen(ctx context.Context, f func(context.Context) error) error {
@@ -193,7 +224,11 @@ func (s *session) whileFrozen(ctx context.Context, f func(context.Context) error
 // check implements capture.Capture.Check.
 func (s *session) check(ctx context.Context, err error) error {
 	switch {
-	case err == nil || s.live == nil || ctx.Err() != nil:
+	case err == nil || ctx.Err() != nil:
+		return err
+	case s.clones != nil && s.clones.confirm(ctx) != nil:
+		return s.clones.confirm(ctx)
+	case s.live == nil:
 		return err
 	case !s.container.Running():
 		return model.Errorf(model.ErrUnavailable, "CT %s stopped during the backup; repeat the backup", s.ID)
@@ -207,6 +242,9 @@ func (s *session) end(ctx context.Context, stored bool) error {
 	defer cancel()
 	if s.unmount != nil {
 		s.unmount()
+	}
+	if s.clones != nil {
+		s.clones.end(ctx, stored)
 	}
 	if s.live != nil {
 		if err := s.live.End(ctx, stored); err != nil && s.container.Running() {
@@ -224,7 +262,7 @@ func (c Capturer) Release(ctx context.Context, id model.VMID) error {
 	}
 	if ct := Of(c.Disks.Processes.Get(id)); ct != nil {
 		var all []dirty.Disk
-		for _, m := range ct.writableMounts() {
+		for _, m := range ct.servedMounts() {
 			all = append(all, ct.disk(m))
 		}
 		if err := errors.Join(ct.ThawFilesystems(ctx), dirty.Release(ctx, all)); err != nil && ct.Running() {
@@ -264,8 +302,11 @@ func mountView(
 	}), nil
 }
 
-func (c *Container) writableMounts() []lxc.Mount {
-	return slices.DeleteFunc(slices.Clone(c.Spec().Mounts), func(m lxc.Mount) bool { return m.Bind() || m.ReadOnly })
+// servedMounts lists the volumes that the storage daemon writes.
+func (c *Container) servedMounts() []lxc.Mount {
+	return slices.DeleteFunc(slices.Clone(c.Spec().Mounts), func(m lxc.Mount) bool {
+		return m.Bind() || m.ReadOnly || m.Direct
+	})
 }
 
 // disk describes a writable volume to package dirty.

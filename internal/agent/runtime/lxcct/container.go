@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/protocol/dirty"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/ct/lxc"
@@ -24,6 +25,8 @@ type Container struct {
 	announcing sync.WaitGroup
 	closed     chan struct{}
 	closeOnce  sync.Once
+	// trackers has the *dirty.CloneTracker of each direct volume that a migration has copied, by key.
+	trackers sync.Map
 }
 
 func newContainer(p *lxc.Process, log *slog.Logger) *Container {
@@ -41,9 +44,13 @@ func Of(p *guest.Process) *Container {
 	return i.c
 }
 
-func (c *Container) stopAnnouncing() {
+// release stops the network announcements, and frees the clones of a migration.
+func (c *Container) release() {
 	c.closeOnce.Do(func() { close(c.closed) })
 	c.announcing.Wait()
+	for _, tracker := range c.trackers.Range {
+		_ = tracker.(*dirty.CloneTracker).End(context.Background()) // it cannot fail
+	}
 }
 
 // Describe adds the container's limits, state and usage to its status.
@@ -104,13 +111,13 @@ func (i instance) Shutdown(ctx context.Context, timeout time.Duration) error {
 func (i instance) Stop(ctx context.Context, grace time.Duration) error { return i.c.Stop(ctx, grace) }
 
 func (i instance) Cleanup(ctx context.Context) error {
-	i.c.stopAnnouncing()
+	i.c.release()
 	removeVeths(ctx, i.c.log, i.c.Spec().NICs)
 	return i.c.Cleanup()
 }
 
 func (i instance) Close() error {
-	i.c.stopAnnouncing()
+	i.c.release()
 	return i.c.Close()
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/protocol/dirty"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -103,10 +104,42 @@ func (c diskContainer) Execute(ctx context.Context, command string, args, out an
 func (c diskContainer) Volumes() (all []disks.ServedVolume) {
 	for _, m := range c.Spec().Mounts {
 		if !m.Bind() {
-			all = append(all, disks.ServedVolume{Key: m.Key, Volume: m.Volume, Node: m.Node(), ReadOnly: m.ReadOnly})
+			all = append(all, disks.ServedVolume{Key: m.Key, Volume: m.Volume, ReadOnly: m.ReadOnly})
 		}
 	}
 	return all
+}
+
+func (c diskContainer) SnapshotImages(ctx context.Context, name string, keys []string) error {
+	var nodes []string
+	for _, key := range keys {
+		nodes = append(nodes, lxc.Mount{Key: key}.Node())
+	}
+	return disks.ImageServer{Executor: c, PID: c.DaemonPID()}.Snapshot(ctx, name, nodes)
+}
+
+func (c diskContainer) DeleteImageSnapshot(ctx context.Context, name, key string) error {
+	return disks.ImageServer{Executor: c, PID: c.DaemonPID()}.DeleteSnapshot(ctx, name, lxc.Mount{Key: key}.Node())
+}
+
+func (c diskContainer) Grow(ctx context.Context, key string, size int64) error {
+	defer storage.WatchDevice(ctx, c.LoopDevice(key))()
+	return c.Container.Grow(ctx, key, size)
+}
+
+func (c diskContainer) Copier(key string) disks.VolumeCopier {
+	m := c.mount(key)
+	if !m.Direct {
+		return dirty.Tracker{Daemon: c, Node: m.Node(), Dir: c.SocketDir(), Socket: c.NBDSocket()}
+	}
+	tracker, _ := c.trackers.LoadOrStore(key, &dirty.CloneTracker{Image: m.Image.Path})
+	return tracker.(disks.VolumeCopier)
+}
+
+// mount returns the zero value if the container has no mount with that key.
+func (c *Container) mount(key string) lxc.Mount {
+	m, _ := find(c.Spec().Mounts, func(m lxc.Mount) bool { return m.Key == key })
+	return m
 }
 
 func (c diskContainer) Thaw(ctx context.Context) error { return c.ThawFilesystems(ctx) }

@@ -178,6 +178,8 @@ func resolveVolumes(ctx context.Context, s lxc.Spec, set storages.Set) error {
 			return fmt.Errorf("%s: %w", m.Key, err)
 		}
 		s.Mounts[i].Image = lxc.Image{Path: image.Path, Format: image.Format}
+		// Late writes to a local storage can reach no other node, so fencing needs no daemon that it can freeze.
+		s.Mounts[i].Direct = set.LocalReason([]pveconf.Disk{{Key: m.Key, Volume: m.Volume}}) != ""
 	}
 	return nil
 }

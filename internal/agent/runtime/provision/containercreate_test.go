@@ -14,7 +14,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/runtime/provision"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/inroot"
@@ -93,7 +92,7 @@ func TestTheFormatOfAContainersVolume(t *testing.T) {
 		"rootfs: " + qcow2 + "\nmp0: " + raw + ",mp=/a": "", "rootfs: " + qcow2 + "\nmp0: /a.raw,mp=/a": api.FormatAuto,
 	} {
 		conf := testutil.Value(pveconf.ParseContainer([]byte(file + "\n")))(t)
-		if got := provision.FormatLike(conf, "mp0"); got != want {
+		if got := creator.FormatLike(conf, "mp0"); got != want {
 			t.Errorf("%q: got %q, want %q", file, got, want)
 		}
 	}

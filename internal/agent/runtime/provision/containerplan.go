@@ -84,7 +84,7 @@ func (containerPlanner) planEdit(
 	if err != nil {
 		return nil, err
 	}
-	return volumes, x.Creator.chooseFormats(volumes, FormatLike(old, "rootfs"))
+	return volumes, x.Creator.chooseFormats(volumes, x.Creator.FormatLike(old, "rootfs"))
 }
 
 func (containerPlanner) placeholderValue(v newVolume) string { return v.placeholder() }

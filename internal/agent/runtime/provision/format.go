@@ -2,34 +2,63 @@ package provision
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/reflink"
 	"sauh.dev/sauh/internal/storage"
 )
 
 // FormatLike returns the format to request for a container volume that is added to conf or replaces one in it. That is
 // [api.FormatAuto], so that snapshots stay possible, unless the volume of that key, or else the root volume, is a raw
-// file.
-func FormatLike(conf *pveconf.Guest, key string) string {
+// file on a storage where that is not the automatic choice.
+func (c *Creator) FormatLike(conf *pveconf.Guest, key string) string {
 	mounts := conf.Container().Mounts
 	for _, like := range []string{key, "rootfs"} {
 		i := slices.IndexFunc(mounts, func(m pveconf.Mount) bool { return m.Key == like && !m.Bind() })
-		if i >= 0 && strings.HasSuffix(mounts[i].Volume, "."+string(storage.Raw)) {
-			return ""
-		} else if i >= 0 {
-			return api.FormatAuto
+		if i < 0 {
+			continue
 		}
+		name, _ := state.VolumeStorage(mounts[i].Volume)
+		if strings.HasSuffix(mounts[i].Volume, "."+string(storage.Raw)) && !c.mountsDirectly(name) {
+			return ""
+		}
+		return api.FormatAuto
 	}
 	return ""
 }
 
+// mountsDirectly reports whether the kernel can mount raw container volumes of a storage, which then have snapshots.
+func (c *Creator) mountsDirectly(name string) bool {
+	set, _ := c.Storages.Cached() // without storages, the allocation fails
+	i := slices.IndexFunc(set.All, func(s pveconf.Storage) bool { return s.ID == name && s.Type == "dir" && !s.Shared })
+	if i < 0 {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), set.Timeout())
+	defer cancel()
+	supported, _ := storage.CallOrAbandon(ctx, func() (bool, error) { return reflink.Supported(set.All[i].Path), nil },
+		func(err error) error { return err })
+	return supported
+}
+
 // ContainerFormat resolves a value of [api.CreateGuestRequest.Format] for a storage; "" is the storage's default.
 // The error is model.ErrInvalid.
-func (c *Creator) ContainerFormat(name, requested string) (f storage.Format, err error) {
+func (c *Creator) ContainerFormat(name, requested string) (storage.Format, error) {
+	f, err := c.resolveFormat(name, requested)
+	if requested == api.FormatAuto && f == storage.QCOW2 && c.mountsDirectly(name) {
+		return storage.Raw, nil
+	}
+	return f, err
+}
+
+// resolveFormat is ContainerFormat for any kind of guest.
+func (c *Creator) resolveFormat(name, requested string) (f storage.Format, err error) {
 	if requested == "" {
 		return "", nil
 	}
@@ -73,7 +102,7 @@ func (c *Creator) chooseDiskFormat(v *newVolume, conf *pveconf.Guest) error {
 	}) {
 		return nil
 	}
-	format, err := c.ContainerFormat(v.storage, api.FormatAuto)
+	format, err := c.resolveFormat(v.storage, api.FormatAuto)
 	v.alloc.Format = cmp.Or(format, v.alloc.Format)
 	return err
 }

@@ -58,8 +58,8 @@ func isBindMount(d pveconf.Disk) bool {
 	return pveconf.IsMountKey(d.Key) && strings.HasPrefix(d.Volume, "/")
 }
 
-// containerDisks lists a container's local volumes, each with its target storage. Node is set for those that can be
-// copied while they are in use.
+// containerDisks lists a container's local volumes, each with its target storage. Node is the key of those that can
+// be copied while they are in use.
 func (d *Source) containerDisks(
 	ctx context.Context, f state.Guest, set storages.Set, to pveconf.StorageMap,
 ) ([]qemumigrate.Disk, error) {
@@ -97,7 +97,7 @@ func trackedDisk(
 ) (qemumigrate.Disk, error) {
 	name, _ := state.VolumeStorage(v.Volume)
 	out := qemumigrate.Disk{
-		Node: v.Node, Volume: v.Volume, Storage: to.Target(name), Format: strings.TrimPrefix(path.Ext(v.Volume), "."),
+		Node: v.Key, Volume: v.Volume, Storage: to.Target(name), Format: strings.TrimPrefix(path.Ext(v.Volume), "."),
 	}
 	if err := checkNotShared(set, out.Storage, model.CT, v.Key); err != nil {
 		return out, err

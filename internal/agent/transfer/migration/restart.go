@@ -13,7 +13,6 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/dirty"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
@@ -219,7 +218,7 @@ func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string)
 		if err := m.writeIntent(ctx); err != nil {
 			return err
 		}
-		tracker := trackerOf(m.container, x.Node)
+		tracker := m.container.Copier(x.Node)
 		send, into := tracker.SendChanges, m.volumes[x.Volume]
 		if into == "" {
 			send = tracker.SendAll
@@ -247,8 +246,4 @@ func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string)
 		m.task.Logf("%s: copied %s %s", x.Volume, units.FormatBytes(sent), when)
 	}
 	return nil
-}
-
-func trackerOf(c disks.Container, node string) dirty.Tracker {
-	return dirty.Tracker{Daemon: c, Node: node, Dir: c.SocketDir(), Socket: c.NBDSocket()}
 }

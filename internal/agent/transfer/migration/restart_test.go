@@ -16,6 +16,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/protocol/dirty"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/api"
@@ -78,7 +79,7 @@ func (r *restartFixture) withSnapshot() string {
 		errors.Join(os.MkdirAll(filepath.Dir(file), 0o700), os.WriteFile(file, make([]byte, 4096), 0o600)))
 	const conf = "rootfs: local:200/vm-200-disk-0.raw,size=4K\n"
 	r.Put(model.CT.ConfigKey("n1", 200), conf+"\n[one]\n"+conf+"snaptime: 1\n")
-	r.served = []disks.ServedVolume{{Key: "rootfs", Volume: "local:200/vm-200-disk-0.raw", Node: "root"}}
+	r.served = []disks.ServedVolume{{Key: "rootfs", Volume: "local:200/vm-200-disk-0.raw"}}
 	return file
 }
 
@@ -123,11 +124,10 @@ type fakeContainer struct {
 	r               *restartFixture
 }
 
-func (c fakeContainer) PID() int                                        { return 7 }
-func (c fakeContainer) SocketDir() string                               { return "" }
-func (c fakeContainer) Volumes() []disks.ServedVolume                   { return c.r.served }
-func (c fakeContainer) Execute(context.Context, string, any, any) error { return nil }
-func (c fakeContainer) Halt(context.Context, time.Duration) error       { return c.r.event("halt") }
+func (c fakeContainer) PID() int                                  { return 7 }
+func (c fakeContainer) Copier(string) disks.VolumeCopier          { return new(dirty.CloneTracker) }
+func (c fakeContainer) Volumes() []disks.ServedVolume             { return c.r.served }
+func (c fakeContainer) Halt(context.Context, time.Duration) error { return c.r.event("halt") }
 
 func (c fakeContainer) End(context.Context) error {
 	c.r.Member.Processes.Set(200, nil)

@@ -87,7 +87,7 @@ func releaseContainer(ctx context.Context, c disks.Container, n restartState) er
 	}
 	var errs []error
 	for _, v := range c.Volumes() {
-		errs = append(errs, trackerOf(c, v.Node).End(ctx))
+		errs = append(errs, c.Copier(v.Key).End(ctx))
 	}
 	return errors.Join(errs...)
 }

@@ -138,6 +138,10 @@ func (p process) mounts() (all []disk) {
 			qemu: own, volume: m.Volume, path: m.Image.Path, format: m.Image.Format,
 			Quorum: block.Quorum{Disk: m.Key, Exported: m.Node(), Node: lxc.ImageNode(m.Key)},
 		}
+		if m.Direct {
+			one.unsuitable = fmt.Errorf("the container has mounted it without replication; restart it with "+
+				"`sauh ct reboot %s`", p.id)
+		}
 		all = append(all, one)
 	}
 	return all

@@ -1,0 +1,174 @@
+package volumeserver
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
+)
+
+// The kernel writes a direct volume itself, so the server cannot hold a write that finds the storage full. It watches
+// the storage's free space instead, and freezes the volume's file system while there is still enough to flush it.
+
+const (
+	// Reserve is the free space, in bytes, below which a direct volume stays frozen. It covers what other programs
+	// write during the flush.
+	Reserve = 1 << 30
+	// thawMargin keeps a volume from being thawed and frozen in quick succession.
+	thawMargin = 64 << 20
+	// maxFillRate, in bytes per second, sets the interval between two checks: they must notice the fastest writer.
+	maxFillRate              = 8 << 30
+	minInterval, maxInterval = 20 * time.Millisecond, time.Second
+	// copyOnWriteFactor is the most space that one byte of dirty page cache can take: XFS allocates 32 blocks when one
+	// that is shared with a snapshot is overwritten.
+	copyOnWriteFactor = 32
+
+	// FreezeIoctl and ThawIoctl are FIFREEZE and FITHAW of linux/fs.h.
+	FreezeIoctl, ThawIoctl = 0xc0045877, 0xc0045878
+)
+
+// Direct describes a direct volume: a raw image on XFS that the kernel accesses through a loop device.
+type Direct struct {
+	// Root is a path of the mounted file system's root directory, valid until [Watch] returns.
+	Root string
+	// Image is the image file, and Loop its loop device.
+	Image, Loop string
+	// Cgroup is the directory of the container's cgroup, to which its page cache is charged.
+	Cgroup string
+	// FreezeLock is a file on which the server holds a shared flock while it has the volume frozen. Others who freeze
+	// the volume take it exclusively.
+	FreezeLock string
+}
+
+// Watch makes the server protect a direct volume from a full storage. The file system stays mounted until [Remove], or
+// until the server exits.
+func Watch(ctx context.Context, socket string, v Volume, d Direct) error {
+	return send(ctx, socket, request{Volume: v, Watch: &d}, nil)
+}
+
+// Frozen reports whether the server has frozen a direct volume. If it was killed since, the caller must thaw it.
+func (v Volume) Frozen() bool {
+	_, err := os.Stat(v.frozenMarker())
+	return err == nil
+}
+
+func (v Volume) frozenMarker() string { return v.Status + ".frozen" }
+
+// directVolume is a volume that the server watches.
+type directVolume struct {
+	Volume
+	Direct
+	root   *os.File
+	held   heldRequests
+	bases  bases
+	cancel context.CancelFunc
+	// ended is closed when the file system is thawed and released.
+	ended chan struct{}
+}
+
+func watch(v Volume, d Direct) (*directVolume, error) {
+	root, err := os.Open(d.Root)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	w := &directVolume{
+		Volume: v, Direct: d, root: root, held: heldRequests{path: v.Status}, cancel: cancel,
+		ended: make(chan struct{}),
+	}
+	go func() {
+		defer close(w.ended)
+		defer root.Close()
+		defer w.bases.drop()
+		for wait.Sleep(ctx, w.check(ctx)) {
+		}
+	}()
+	return w, nil
+}
+
+func (w *directVolume) stop() {
+	w.cancel()
+	<-w.ended
+}
+
+// check flushes the volume if its dirty pages might not fit otherwise, and returns the time until the next check.
+func (w *directVolume) check(ctx context.Context) time.Duration {
+	free := w.free()
+	if free < 2*Reserve {
+		w.bases.drop()
+	}
+	headroom := free - Reserve - w.unwritten()
+	if headroom < 0 {
+		_ = w.freeze(ctx) // it fails if a backup or a snapshot has the volume frozen, and is repeated
+	}
+	return min(max(time.Duration(headroom/(maxFillRate/1000))*time.Millisecond, minInterval), maxInterval)
+}
+
+// free returns the storage's available bytes. A storage that has failed counts as having enough.
+func (w *directVolume) free() int64 {
+	fs, err := sys.StatFS(filepath.Dir(w.Image))
+	if err != nil {
+		return 1 << 62
+	}
+	return fs.Available
+}
+
+// unwritten returns an upper bound on the space that flushing the volume can take.
+func (w *directVolume) unwritten() int64 {
+	const blockSize, sectorSize = 4096, 512
+	device := filepath.Base(w.Loop)
+	stat := readText(w.Cgroup, "memory.stat")
+	dirty := numberAfter(stat, "\nfile_dirty ") + numberAfter(stat, "\nfile_writeback ")
+	// New data is also counted by ext4, even if a process outside the container has written it.
+	added := numberAfter(readText("/sys/fs/ext4", device, "delayed_allocation_blocks"), "") * blockSize
+	size := numberAfter(readText("/sys/block", device, "size"), "") * sectorSize
+	return min(added+copyOnWriteFactor*max(dirty-added, 0), size)
+}
+
+// readText returns "" for a file that cannot be read.
+func readText(path ...string) string {
+	text, _ := os.ReadFile(filepath.Join(path...))
+	return string(text)
+}
+
+// numberAfter returns the number between a label and the end of its line, or 0.
+func numberAfter(text, label string) int64 {
+	_, rest, _ := strings.Cut(text, label)
+	line, _, _ := strings.Cut(rest, "\n")
+	n, _ := strconv.ParseInt(line, 10, 64)
+	return n
+}
+
+// freeze flushes the file system, and blocks its writers for as long as the storage has less than Reserve.
+func (w *directVolume) freeze(ctx context.Context) error {
+	lock, err := os.OpenFile(w.FreezeLock, os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if err := unix.Flock(int(lock.Fd()), unix.LOCK_SH|unix.LOCK_NB); err != nil {
+		return err
+	}
+	if err := os.WriteFile(w.frozenMarker(), nil, 0o600); err != nil {
+		return err
+	}
+	defer os.Remove(w.frozenMarker())
+	if err := unix.IoctlSetInt(int(w.root.Fd()), FreezeIoctl, 0); err != nil {
+		return err
+	}
+	if w.free() < Reserve {
+		held := w.held.hold(nil, Failure{Reason: "less than 1 GiB is free", NoSpace: true})
+		for w.free() < Reserve+thawMargin && wait.Sleep(ctx, maxInterval/4) {
+			w.bases.drop()
+		}
+		w.held.release(held)
+	}
+	return unix.IoctlSetInt(int(w.root.Fd()), ThawIoctl, 0)
+}

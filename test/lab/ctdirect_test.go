@@ -1,0 +1,116 @@
+//go:build lab
+
+package labtest
+
+import (
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// mustHaveDirectVolumes checks how many images of a container the kernel accesses itself.
+func (r *testLab) mustHaveDirectVolumes(node string, id model.VMID, want int) {
+	r.t.Helper()
+	got := r.Shell(node, fmt.Sprintf(`for loop in $(grep -o 'loop[0-9][0-9]*' /run/sauh-lxc/%s/state.json); do
+		cat /sys/block/$loop/loop/backing_file; done`, id))
+	if strings.Count(got, ".raw") != want {
+		r.t.Fatalf("CT %s has loop devices on these files, of which %d should be raw images:\n%s", id, want, got)
+	}
+}
+
+// mp1 is excluded from backups, and mp2 is on the shared storage, which only the storage daemon accesses.
+func TestContainerWithDirectVolumesIsBackedUpConsistentlyAndIncrementally(t *testing.T) {
+	r := open(t)
+	c := newWritingContainer(r, "local")
+	r.Shell("n1", "echo correct-horse | sauh storage add kopia repo --path /srv/nas/repo --shared")
+	r.mustHaveDirectVolumes("n1", 200, 3)
+	archive, _ := c.backUp("nas")
+	archived := c.sums
+	c.backUp("repo")
+
+	r.Signal("n1", agentUnit, syscall.SIGKILL)
+	r.AwaitHealthy()
+	r.Must("n1", "pct set 200 --mp2 nas:0.02,mp=/shared")
+	r.mustHaveDirectVolumes("n1", 200, 3)
+	c.sh(": >/data/first.bin")
+	r.Must("n1", "ct fstrim 200")
+	c.write("second", 1<<20)
+	images, log := c.backUp("repo")
+	if !strings.Contains(log, "only the changes of mp0, rootfs") {
+		t.Errorf("the second backup is not incremental:\n%s", log)
+	}
+	c.mustKeepWriting()
+	r.Must("n1", "ct stop 200")
+	r.Must("n2", "backup restore "+images+" 201 --unique --start")
+	c.mustBeRestored(201, "n2")
+	r.mustHaveDirectVolumes("n2", 201, 3)
+	r.Must("n2", "ct stop 201")
+
+	r.Must("n3", "pct restore 202 "+archive+" --unique --start")
+	c.sums = archived
+	c.mustBeRestored(202, "n3")
+}
+
+func TestContainerWithDirectVolumesMigratesAndChangesPaths(t *testing.T) {
+	r := open(t)
+	c := newDataContainer(r, "local")
+	c.write("old", 24<<20)
+	c.sh("sync")
+	c.write("cached", 256<<10)
+	log := c.migrate("n1", "n2")
+	c.mustHaveData("n2")
+	r.mustHaveDirectVolumes("n2", 200, 2)
+	c.mustLeaveNothing("n1", "local")
+	c.mustHaveSentOnlyChanges(log)
+
+	r.Must("n2", "ct snapshot 200 one")
+	kept := c.sums
+	c.write("third", 1<<20)
+	c.migrate("n2", "n1")
+	c.mustHaveData("n1")
+	r.Must("n1", "ct rollback 200 one --start")
+	c.sums = kept
+	c.mustHaveData("n1")
+	r.Must("n1", "ct delsnapshot 200 one")
+
+	r.Must("n1", "replication add 200 --to n2")
+	r.Refused("n1", "replication run 200-0", "sauh ct reboot 200")
+	r.Must("n1", "ct reboot 200")
+	r.Must("n1", "replication run 200-0")
+	r.mustHaveDirectVolumes("n1", 200, 0)
+	c.write("replicated", 1<<20)
+	c.migrate("n1", "n2")
+	c.mustHaveData("n2")
+	r.mustHaveDirectVolumes("n2", 200, 0)
+}
+
+func TestContainerWithDirectVolumesWaitsWhileItsStorageIsAlmostFull(t *testing.T) {
+	r := open(t)
+	dir := r.Shell("n1", `truncate -s 3G /var/lib/small.img && mkfs.xfs -q /var/lib/small.img && mkdir /srv/small &&
+		mount -o loop /var/lib/small.img /srv/small && echo /srv/small`)
+	r.Must("n1", "storage add dir small --nodes n1 --content rootdir --path "+dir)
+	r.Must("n1", "ct create 150 "+r.probeTemplateVolume()+" --storage small --disk 256M --memory 128 "+
+		"--ip 10.10.1.150/24 --start")
+	r.Must("n1", "ct set 150 --set mp0=small:0.02,mp=/more")
+	r.mustHaveDirectVolumes("n1", 150, 2)
+	c := &probeContainer{r.Guest(150), "n1"}
+	boot := c.MustRespond(waitTimeout).BootID
+	verifier := c.StartWriteVerifier()
+	r.Shell("n1", "dd if=/dev/zero of="+dir+"/rest bs=1M 2>/dev/null || true")
+	r.Eventually("the container waits", waitTimeout, func() error {
+		if got := r.Must("n2", "ct list").out; !strings.Contains(got, "running (io-error)") {
+			return fmt.Errorf("the list is %s", got)
+		}
+		return nil
+	})
+	r.Signal("n1", agentUnit, syscall.SIGKILL)
+	r.Shell("n1", "rm "+dir+"/rest")
+	verifier.MustProgress(waitTimeout)
+	if c.MustRespond(waitTimeout).BootID != boot {
+		t.Error("the container rebooted")
+	}
+	verifier.MustBeIntact()
+}
