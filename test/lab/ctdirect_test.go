@@ -9,7 +9,19 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/lab"
 )
+
+// openWithLocalXFS starts a lab that has the storage local, like a node that was installed from the ISO.
+func openWithLocalXFS(t *testing.T) *testLab {
+	t.Helper()
+	r := open(t)
+	if !strings.Contains(r.Shell("n1", "stat -f -c %T "+lab.LocalPath), "xfs") {
+		t.Skip("needs XFS in the kernel")
+	}
+	r.Must("n1", "storage add dir local --content rootdir --path "+lab.LocalPath)
+	return r
+}
 
 // mustHaveDirectVolumes checks how many images of a container the kernel accesses itself.
 func (r *testLab) mustHaveDirectVolumes(node string, id model.VMID, want int) {
@@ -23,7 +35,7 @@ func (r *testLab) mustHaveDirectVolumes(node string, id model.VMID, want int) {
 
 // mp1 is excluded from backups, and mp2 is on the shared storage, which only the storage daemon accesses.
 func TestContainerWithDirectVolumesIsBackedUpConsistentlyAndIncrementally(t *testing.T) {
-	r := open(t)
+	r := openWithLocalXFS(t)
 	c := newWritingContainer(r, "local")
 	r.Shell("n1", "echo correct-horse | sauh storage add kopia repo --path /srv/nas/repo --shared")
 	r.mustHaveDirectVolumes("n1", 200, 3)
@@ -55,7 +67,7 @@ func TestContainerWithDirectVolumesIsBackedUpConsistentlyAndIncrementally(t *tes
 }
 
 func TestContainerWithDirectVolumesMigratesAndChangesPaths(t *testing.T) {
-	r := open(t)
+	r := openWithLocalXFS(t)
 	c := newDataContainer(r, "local")
 	c.write("old", 24<<20)
 	c.sh("sync")
@@ -88,13 +100,12 @@ func TestContainerWithDirectVolumesMigratesAndChangesPaths(t *testing.T) {
 }
 
 func TestContainerWithDirectVolumesWaitsWhileItsStorageIsAlmostFull(t *testing.T) {
-	r := open(t)
-	dir := r.Shell("n1", `truncate -s 3G /var/lib/small.img && mkfs.xfs -q /var/lib/small.img && mkdir /srv/small &&
-		mount -o loop /var/lib/small.img /srv/small && echo /srv/small`)
-	r.Must("n1", "storage add dir small --nodes n1 --content rootdir --path "+dir)
-	r.Must("n1", "ct create 150 "+r.probeTemplateVolume()+" --storage small --disk 256M --memory 128 "+
+	r := openWithLocalXFS(t)
+	const dir = lab.LocalPath
+	r.Shell("n1", "fallocate -l $(($(stat -f -c '%a*%S' "+dir+") - (2200<<20))) "+dir+"/most")
+	r.Must("n1", "ct create 150 "+r.probeTemplateVolume()+" --storage local --disk 256M --memory 128 "+
 		"--ip 10.10.1.150/24 --start")
-	r.Must("n1", "ct set 150 --set mp0=small:0.02,mp=/more")
+	r.Must("n1", "ct set 150 --set mp0=local:0.02,mp=/more")
 	r.mustHaveDirectVolumes("n1", 150, 2)
 	c := &probeContainer{r.Guest(150), "n1"}
 	boot := c.MustRespond(waitTimeout).BootID

@@ -310,9 +310,10 @@ func AddCommandLine(s pveconf.Section) string {
 	words := []string{"sauh storage add", s.Type, s.ID}
 	for _, f := range storageTypes()[s.Type].flags {
 		switch value, ok := s.Get(cmp.Or(f.key, f.name)); {
-		case ok && f.isBool:
+		case !ok || f.isBool && slices.Contains([]string{"0", "no", "off", "false"}, strings.ToLower(value)):
+		case f.isBool:
 			words = append(words, "--"+f.name)
-		case ok:
+		default:
 			words = append(words, "--"+f.name, output.ShellQuote(value))
 		}
 	}

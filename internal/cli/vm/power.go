@@ -160,7 +160,7 @@ func vmSuspend(env guestEnv) *cobra.Command {
 		Long: "With --todisk, the guest is hibernated: its memory is saved to a storage and it is stopped.\n" +
 			"Run 'sauh vm start' or 'sauh vm resume' to resume it.",
 	}
-	cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock")
+	cmd.Flags().BoolVar(&r.SkipLock, "skiplock", false, "ignore the guest's configuration lock, except with --todisk")
 	cmd.Flags().BoolVar(&toDisk, "todisk", false, "hibernate: save the memory to a storage and stop the guest")
 	cmd.Flags().StringVar(&where, "statestorage", "",
 		"storage for --todisk (default: the storage of one of the guest's disks)")
