@@ -86,7 +86,7 @@ func TestContainerWithDirectVolumesMigratesAndChangesPaths(t *testing.T) {
 	r.Must("n1", "ct rollback 200 one --start")
 	c.sums = kept
 	c.mustHaveData("n1")
-	r.Must("n1", "ct delsnapshot 200 one")
+	r.Must("n1", "pct delsnapshot 200 one")
 
 	r.Must("n1", "replication add 200 --to n2")
 	r.Refused("n1", "replication run 200-0", "sauh ct reboot 200")

@@ -228,7 +228,7 @@ func TestADirectVolumeThatIsNotFrozenInTimeIsAsAfterAPowerCut(t *testing.T) {
 	wantOutput(t, start(t, s), "md5sum < /data/old", sum)
 }
 
-func TestTheVolumeServerKeepsACloneUntilSpaceRunsLow(t *testing.T) {
+func TestTheVolumeServerKeepsACloneUntilItCostsTooMuch(t *testing.T) {
 	s, x := newDirectSpec(t)
 	p := start(t, s)
 	// backUp returns the base of a new backup, and how much has changed since.
@@ -254,9 +254,23 @@ func TestTheVolumeServerKeepsACloneUntilSpaceRunsLow(t *testing.T) {
 	if base, changed := backUp("a", "second"); base != "first" || changed < 4<<20 || changed > 12<<20 {
 		t.Errorf("%d bytes have changed since %q", changed, base)
 	}
+	dropped := func(m Mount) {
+		t.Helper()
+		testutil.Eventually(t, "the clone of "+m.Key+" is dropped", func() bool {
+			c := volumeserver.Clone{Track: "a", Path: m.Image.Path}
+			return testutil.Value(p.ChangesIn(t.Context(), m.Key, c))(t).Base == ""
+		})
+	}
+	image := testutil.Value(os.OpenFile(s.Mounts[1].Image.Path, os.O_WRONLY, 0))(t)
+	defer image.Close()
+	testutil.Must(t, p.KeepClone(t.Context(), "mp0", volumeserver.Clone{Track: "a", Mark: "m", Path: image.Name()}))
+	for i := range int64(11_000) { // in an unused part of the volume
+		testutil.Must(t, unix.Fallocate(int(image.Fd()), 0, 7<<30+i*8192, 4096))
+	}
+	dropped(s.Mounts[1])
+	if base, _ := backUp("a", "third"); base != "second" {
+		t.Errorf("the other volume has the base %q", base)
+	}
 	x.leave(volumeserver.Reserve * 3 / 2)
-	testutil.Eventually(t, "the clones are dropped", func() bool {
-		c := volumeserver.Clone{Track: "a", Path: s.Mounts[0].Image.Path}
-		return testutil.Value(p.ChangesIn(t.Context(), "rootfs", c))(t).Base == ""
-	})
+	dropped(s.Mounts[0])
 }

@@ -12,13 +12,15 @@ import (
 
 // No dirty bitmap sees the writes to a direct volume. For incremental backups, the server keeps the clone of the image
 // that the last backup has read, and compares the next clone's extents with it. The clones have no names, so they last
-// only as long as the container runs. They are also dropped when the storage runs low on space.
+// only as long as the container runs. They are also dropped when the storage runs low on space, and when they cost too
+// much: the first write to a shared block is several times slower, and splits an extent.
 
 const (
 	// maxBases bounds a volume's clones, since nothing else removes that of a deleted backup storage.
 	maxBases = 4
-	// changeGrain is the unit of changes, in bytes, as in QEMU's dirty bitmaps.
-	changeGrain = 64 << 10
+	// maxNewExtents is how much scattered writes may fragment an image after a backup, before its clones are dropped.
+	// An image with more than maxExtents keeps none.
+	maxNewExtents, maxExtents = 10_000, 250_000
 )
 
 // Clone is a clone of a direct volume's image; see package reflink.
@@ -90,7 +92,7 @@ func (b *bases) compare(c Clone) (Changes, error) {
 	if i < 0 || sizeOf(b.all[i].file) != sizeOf(f) {
 		return Changes{}, nil
 	}
-	ranges, err := reflink.Changes(b.all[i].file, f, changeGrain)
+	ranges, err := reflink.Changes(b.all[i].file, f, reflink.Grain)
 	return Changes{b.all[i].Mark, ranges}, err
 }
 

@@ -171,7 +171,7 @@ func (s *server) execute(r request) (result any, err error) {
 	case r.Compare != nil:
 		result, err = direct.bases.compare(*r.Compare)
 	case r.Keep != nil:
-		err = direct.bases.keep(*r.Keep)
+		err = direct.keep(*r.Keep)
 	case r.Remove && isDirect:
 		direct.stop()
 		s.direct.Delete(r.Volume)

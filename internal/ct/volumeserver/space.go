@@ -6,10 +6,12 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/host/reflink"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/host/wait"
 )
@@ -65,10 +67,12 @@ func (v Volume) frozenMarker() string { return v.Status + ".frozen" }
 type directVolume struct {
 	Volume
 	Direct
-	root   *os.File
-	held   heldRequests
-	bases  bases
-	cancel context.CancelFunc
+	root  *os.File
+	held  heldRequests
+	bases bases
+	// extentLimit is the number of extents above which the bases are dropped.
+	extentLimit atomic.Int64
+	cancel      context.CancelFunc
 	// ended is closed when the file system is thawed and released.
 	ended chan struct{}
 }
@@ -93,6 +97,11 @@ func watch(v Volume, d Direct) (*directVolume, error) {
 	return w, nil
 }
 
+func (w *directVolume) keep(c Clone) error {
+	w.extentLimit.Store(int64(min(reflink.Extents(w.Image)+maxNewExtents, maxExtents)))
+	return w.bases.keep(c)
+}
+
 func (w *directVolume) stop() {
 	w.cancel()
 	<-w.ended
@@ -101,7 +110,7 @@ func (w *directVolume) stop() {
 // check flushes the volume if its dirty pages might not fit otherwise, and returns the time until the next check.
 func (w *directVolume) check(ctx context.Context) time.Duration {
 	free := w.free()
-	if free < 2*Reserve {
+	if free < 2*Reserve || int64(reflink.Extents(w.Image)) > w.extentLimit.Load() {
 		w.bases.drop()
 	}
 	headroom := free - Reserve - w.unwritten()

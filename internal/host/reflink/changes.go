@@ -15,8 +15,8 @@ import (
 type Range struct{ Offset, Length int64 }
 
 // Changes returns the ranges in which current may differ from old, in order. If old is nil, they are the ranges that
-// hold data. Each is widened to a multiple of grain bytes, but ends with current. Nothing may write to the files. The
-// error is errors.ErrUnsupported unless both are on the same XFS.
+// hold data. Each is widened to a multiple of grain bytes, but ends with current. Writes during the call may be missed.
+// The error is errors.ErrUnsupported unless both are on the same XFS.
 func Changes(old, current *os.File, grain int64) ([]Range, error) {
 	before, after := &extentMap{file: old}, &extentMap{file: current}
 	size, err := sizeOnSameXFS(cmp.Or(old, current), current)

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -36,22 +37,67 @@ func createUnnamed(dir string) (*os.File, error) {
 	return os.OpenFile(dir, unix.O_TMPFILE|os.O_RDWR, 0o600)
 }
 
-// Clone returns the content of a file at one instant; writes to the file wait meanwhile. The clone has no name, so its
-// space is freed when the last process closes it, and after a crash.
+// Clone returns a file with the content of another. It has no name, so its space is freed when the last process closes
+// it, and after a crash. If the original is being written, the clone is consistent only after an [Update] while it is
+// not.
 func Clone(path string) (*os.File, error) {
+	clone, err := createUnnamed(filepath.Dir(path))
+	if err != nil {
+		return nil, err
+	}
+	if _, err := Update(clone, path); err != nil {
+		return nil, errors.Join(err, clone.Close())
+	}
+	return clone, nil
+}
+
+// Update gives a clone the current content of its original, and returns the ranges that may have changed. Sharing an
+// extent takes many times longer than comparing it, so this is much faster than a new clone of a fragmented file.
+func Update(clone *os.File, path string) ([]Range, error) {
+	const step = 16 << 20 // writes to the original wait during each step
 	src, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer src.Close()
-	dst, err := createUnnamed(filepath.Dir(path))
+	info, err := src.Stat()
 	if err != nil {
 		return nil, err
 	}
-	if err := sys.Reflink(dst, src); err != nil {
-		return nil, errors.Join(err, dst.Close())
+	if err := clone.Truncate(info.Size()); err != nil {
+		return nil, err
 	}
-	return dst, nil
+	ranges, err := Changes(clone, src, Grain)
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range ranges {
+		for at, end := uint64(r.Offset), uint64(r.Offset+r.Length); at < end; at += step {
+			part := unix.FileCloneRange{Src_fd: int64(src.Fd()), Src_offset: at, Dest_offset: at}
+			part.Src_length = min(step, end-at)
+			if err := unix.IoctlFileCloneRange(int(clone.Fd()), &part); err != nil {
+				return nil, fmt.Errorf("reflink %s: %w", path, err)
+			}
+		}
+	}
+	return ranges, nil
+}
+
+// Grain is the unit of the ranges that [Update] returns, in bytes: the largest block size of XFS.
+const Grain = 64 << 10
+
+// Extents returns the number of extents of a file, or 0 if that is unknown. It does not read the extent map.
+func Extents(path string) int {
+	const fsIocGetXattr = 0x801c581f
+	var attr struct {
+		_, _, extents uint32
+		_             [4]uint32
+	}
+	if f, err := os.Open(path); err == nil {
+		_, _, _ = unix.Syscall(unix.SYS_IOCTL, f.Fd(), fsIocGetXattr, uintptr(unsafe.Pointer(&attr)))
+		f.Close()
+	}
+	return int(attr.extents)
 }
 
 // Path returns a name by which root can open f while this process keeps it open.

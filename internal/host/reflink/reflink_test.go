@@ -35,6 +35,7 @@ func TestChangesTurnOneCloneIntoTheNext(t *testing.T) {
 	defer f.Close()
 	testutil.Must(t, f.Truncate(blocks*block+100))
 	var old *os.File
+	updated := clone(t, f)
 	var copied []byte
 	for round := range 8 {
 		for range 2500 >> round {
@@ -51,7 +52,11 @@ func TestChangesTurnOneCloneIntoTheNext(t *testing.T) {
 			testutil.Value(f.WriteAt([]byte("grown"), 2*blocks*block))(t)
 		}
 		want, current := testutil.Value(os.ReadFile(f.Name()))(t), clone(t, f)
+		testutil.Value(reflink.Update(updated, f.Name()))(t)
 		testutil.Value(f.WriteAt([]byte{byte(round)}, 0))(t)
+		if !bytes.Equal(testutil.Value(os.ReadFile(reflink.Path(updated)))(t), want) {
+			t.Fatalf("the updated clone differs after round %d", round)
+		}
 		copied = append(copied, make([]byte, len(want)-len(copied))...)
 		for _, r := range testutil.Value(reflink.Changes(old, current, block<<(round%3)))(t) {
 			testutil.Value(io.ReadFull(io.NewSectionReader(current, r.Offset, r.Length),

@@ -12,32 +12,43 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// CloneTracker is a [Tracker] for a raw image on XFS that no QEMU has open. Each pass reads a clone of the image, where
-// its extents differ from those of the previous clone.
+// CloneTracker is a [Tracker] for a raw image on XFS that no QEMU has open. It keeps a clone of the image with the
+// content that it has sent. Each pass updates the clone, and sends the ranges that this has changed.
 type CloneTracker struct {
 	Image string
 
 	mu   sync.Mutex
-	sent *os.File // what the last pass has read
+	sent *os.File // nil during a pass
 }
 
 // SendAll is [Tracker.SendAll].
 func (t *CloneTracker) SendAll(ctx context.Context, w io.Writer) (int64, error) {
 	t.swap(nil).Close()
-	return t.send(ctx, nil, w)
+	clone, err := reflink.Clone(t.Image)
+	if err != nil {
+		return 0, err
+	}
+	ranges, err := reflink.Changes(nil, clone, reflink.Grain)
+	if err != nil {
+		return 0, errors.Join(err, clone.Close())
+	}
+	return t.send(ctx, clone, ranges, w)
 }
 
 // SendChanges is [Tracker.SendChanges].
 func (t *CloneTracker) SendChanges(ctx context.Context, w io.Writer) (int64, error) {
-	previous := t.swap(nil)
-	if previous == nil {
+	clone := t.swap(nil)
+	if clone == nil {
 		return 0, errors.New("the changes since the previous pass are unknown")
 	}
-	defer previous.Close()
-	return t.send(ctx, previous, w)
+	ranges, err := reflink.Update(clone, t.Image)
+	if err != nil {
+		return 0, errors.Join(err, clone.Close())
+	}
+	return t.send(ctx, clone, ranges, w)
 }
 
-// End frees the last clone. It is idempotent.
+// End frees the clone. It is idempotent.
 func (t *CloneTracker) End(context.Context) error {
 	t.swap(nil).Close()
 	return nil
@@ -50,20 +61,14 @@ func (t *CloneTracker) swap(next *os.File) (previous *os.File) {
 	return previous
 }
 
-func (t *CloneTracker) send(ctx context.Context, previous *os.File, w io.Writer) (total int64, err error) {
-	const grain = 64 << 10
-	clone, err := reflink.Clone(t.Image)
-	if err != nil {
-		return 0, err
-	}
-	ranges, err := reflink.Changes(previous, clone, grain)
+// send takes over clone.
+func (t *CloneTracker) send(ctx context.Context, clone *os.File, ranges []reflink.Range, w io.Writer) (int64, error) {
+	var total int64
 	for _, r := range ranges {
 		total += r.Length
 	}
-	if storage.ExpectBytes(w, total); err == nil {
-		err = sendRanges(ctx, clone, ranges, w)
-	}
-	if err != nil {
+	storage.ExpectBytes(w, total)
+	if err := sendRanges(ctx, clone, ranges, w); err != nil {
 		return 0, errors.Join(err, clone.Close())
 	}
 	storage.ExpectBytes(w, 0) // zeroes take no space in the stream

@@ -161,9 +161,12 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 	if s.Pause {
 		s.Logf("the container is not suspended: freezing its file systems for an instant gives the same result")
 	}
+	if s.clones, err = cloneImages(s.container, direct, s.Track); err != nil {
+		return nil, err
+	}
 	quiesce := func(begin func(context.Context) error) error {
-		return s.whileFrozen(ctx, func(ctx context.Context) (err error) {
-			if s.clones, err = cloneImages(s.container, direct, s.Track); err != nil {
+		return s.whileFrozen(ctx, func(ctx context.Context) error {
+			if err := s.clones.update(); err != nil {
 				return err
 			}
 			return begin(ctx)

@@ -34,12 +34,14 @@ type clones struct {
 	emptied atomic.Pointer[string]
 }
 
-// cloneImages returns nil if there are no mounts. Otherwise the caller calls end.
+// cloneImages returns nil if there are no mounts. Otherwise the caller calls update while the file systems are
+// frozen, and then end. The slow part comes first, so that the freeze is short.
 func cloneImages(container *Container, mounts []lxc.Mount, track string) (*clones, error) {
 	if len(mounts) == 0 {
 		return nil, nil
 	}
 	c := &clones{container: container, track: track, mark: rand.Text(), files: map[string]*os.File{}}
+	c.stop = func() {}
 	for _, m := range mounts {
 		f, err := reflink.Clone(m.Image.Path)
 		if err != nil {
@@ -48,9 +50,20 @@ func cloneImages(container *Container, mounts []lxc.Mount, track string) (*clone
 		}
 		c.files[m.Key] = f
 	}
+	return c, nil
+}
+
+// update makes the clones consistent, and starts to watch the free space. It does nothing if c is nil.
+func (c *clones) update() error {
+	if c == nil {
+		return nil
+	}
 	var ctx context.Context
 	ctx, c.stop = context.WithCancel(context.Background())
 	for key, f := range c.files {
+		if _, err := reflink.Update(f, c.container.mount(key).Image.Path); err != nil {
+			return fmt.Errorf("%s: %w", key, err)
+		}
 		limit := lowSpace(f)
 		c.watcher.Go(func() {
 			for wait.Sleep(ctx, 100*time.Millisecond) {
@@ -62,7 +75,7 @@ func cloneImages(container *Container, mounts []lxc.Mount, track string) (*clone
 			}
 		})
 	}
-	return c, nil
+	return nil
 }
 
 // lowSpace returns the free space, in bytes, at which a clone is given up. On a storage that has less from the start,
