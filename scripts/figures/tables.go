@@ -15,6 +15,7 @@ func (r *results) tables() map[string]func() table {
 		"storage": r.storage, "disk sizes": r.diskSizes, "replication": r.replication, "backups": r.backups,
 		"containers": r.containers, "volumes": r.volumes, "api": r.api, "files": r.files, "store": r.store,
 		"idle": r.idle, "size": r.size, "ksm": r.ksm, "first run": r.firstRun, "networks": r.networks,
+		"vm disks": r.vmDisks,
 	}
 }
 
@@ -237,6 +238,15 @@ func (r *results) volumes() table {
 		r.figureRow("Direct: random writes just after a snapshot or backup", "volume/writes after a snapshot"),
 		r.figureRow("Helper processes afterwards, four volumes", "volume/memory"),
 		r.figureRow("`sauh launch` of cached Debian until SSH answers, against a start", "launch/container"))...)
+}
+
+func (r *results) vmDisks() table {
+	of := func(label, name string) []cell { return r.figureRow(label, "vm disk/"+name) }
+	return list("Requests",
+		of("Local qcow2 file, reads", "qcow2 file/reads"), of("Local qcow2 file, writes", "qcow2 file/writes"),
+		of("Block device, reads", "block device/reads"), of("Block device, writes", "block device/writes"),
+		of("Shared qcow2 file, reads", "shared qcow2 file/reads"),
+		of("Shared qcow2 file, writes", "shared qcow2 file/writes"))
 }
 
 func (r *results) networks() table {

@@ -195,7 +195,8 @@ func Launch(ctx context.Context, in io.Reader, out io.Writer) error {
 		return err
 	}
 	for _, n := range s.NICs {
-		if err := network.EnsureTap(ctx, network.Tap{Name: n.Tap, Bridge: n.Bridge, MTU: n.MTU}); err != nil {
+		tap := network.Tap{Name: n.Tap, Bridge: n.Bridge, MTU: n.MTU, MultiQueue: s.NICQueues(n) > 1}
+		if err := network.EnsureTap(ctx, tap); err != nil {
 			return err
 		}
 	}

@@ -21,13 +21,19 @@ import (
 // blockVolume is like a logical volume of one extent: a link below /dev to a device that only root may open.
 func blockVolume(t *testing.T) string {
 	t.Helper()
+	image := filepath.Join(t.TempDir(), "image")
+	testutil.Must(t, os.WriteFile(image, make([]byte, 4<<20), 0o600))
+	return loopVolume(t, image)
+}
+
+// loopVolume is blockVolume for an existing image.
+func loopVolume(t *testing.T, image string) string {
+	t.Helper()
 	dir, err := os.MkdirTemp("/dev", "sauh-test-")
 	if err != nil {
 		t.Skip("needs a writable /dev: ", err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	image := filepath.Join(t.TempDir(), "image")
-	testutil.Must(t, os.WriteFile(image, make([]byte, 4<<20), 0o600))
 	device, err := sys.AttachLoop(image, filepath.Join(dir, "loop"))
 	if err != nil {
 		t.Skip("needs loop devices: ", err)

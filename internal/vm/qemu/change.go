@@ -25,10 +25,14 @@ const (
 
 // WithDisk returns s with disk d, which replaces any disk with the same ID.
 func (s Spec) WithDisk(d Disk) Spec {
+	d = s.confined(d)
 	s.Disks, d.QEMU = slices.Clone(s.Disks), s.QEMU
 	if i := slices.IndexFunc(s.Disks, func(o Disk) bool { return o.ID == d.ID }); i >= 0 {
 		d.BootIndex = s.Disks[i].BootIndex // the firmware got the boot order at the start
 		d.NodeSuffix = s.Disks[i].NodeSuffix
+		if d.DefaultAIO != "" && d.Volume == s.Disks[i].Volume {
+			d.DefaultAIO = s.Disks[i].DefaultAIO // the image is open already
+		}
 		s.Disks[i] = d
 		return s
 	}
@@ -127,6 +131,8 @@ func (s Spec) diskChangeMethod(next Spec, d, to Disk, stays bool) ChangeMethod {
 		return Replug
 	case !sameJSON(guestSide(old), guestSide(now)) || d.ReadOnly != to.ReadOnly:
 		return Restart // replugging would remove a disk that the guest is using
+	case !d.CDROM && !isRemote(d.Path) && d.withWorkarounds().aio() != to.withWorkarounds().aio():
+		return Restart // QEMU cannot reopen an image with another mode
 	}
 	return InPlace
 }

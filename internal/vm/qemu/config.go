@@ -57,6 +57,7 @@ func FromConfig(ctx context.Context, id model.VMID, g *pveconf.Guest, runDir, ac
 			return Spec{}, err
 		}
 	}
+	s.enableNICQueues(r.Host())
 	s.setBootOrder(g.BootDevices())
 	s.disableVhostIfUnusable(r.Host())
 	s.disableUSO()
@@ -171,6 +172,7 @@ func DiskFromConfig(ctx context.Context, c pveconf.Disk, r Resolver) (Disk, erro
 
 // resolve sets the path, format, cache mode and AIO mode of d's image on this node.
 func (d *Disk) resolve(ctx context.Context, c pveconf.Disk, r Resolver) error {
+	var features storage.Features
 	switch {
 	// the guest's user would become the owner of a shared file
 	case storage.IsMedia(c.Volume) && !c.CDROM && !c.ReadOnly:
@@ -185,7 +187,7 @@ func (d *Disk) resolve(ctx context.Context, c pveconf.Disk, r Resolver) error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", c.Key, err)
 		}
-		d.Path, d.Format = image.Path, image.Format
+		d.Path, d.Format, features = image.Path, image.Format, r.Features(c.Volume)
 		// The guest controls the first bytes of a raw volume. Opened as qcow2, they could make QEMU open arbitrary
 		// backing files.
 		if c.Format != "" && c.Format != string(d.Format) {
@@ -200,9 +202,13 @@ func (d *Disk) resolve(ctx context.Context, c pveconf.Disk, r Resolver) error {
 	}
 	wantDirect := c.Cache == "" || c.Cache == "none" || c.Cache == "directsync"
 	d.Direct = wantDirect && r.Direct(d.Path)
-	if c.AIO != "threads" && (c.AIO != "io_uring" || r.Host().IOURing) {
-		d.AIO = c.AIO
+	if c.Shared && !features.Shared { // the guard does not know this disk's storage as a shared one
+		return nil
 	}
+	if d.AIO = c.AIO; c.AIO == "" {
+		d.DefaultAIO = aioThreads
+	}
+	*d = d.withAIO(features, r.Host().IOURing)
 	return nil
 }
 

@@ -31,6 +31,8 @@ func (node1) Attach(_ context.Context, volid string) (storage.Attachment, error)
 	return storage.Attachment{Kind: storage.KindFile, Path: "/srv/nas/images/" + name, Format: f}, nil
 }
 
+func (node1) Features(string) storage.Features { return storage.Features{} }
+
 func (node1) Direct(path string) bool { return !strings.Contains(path, "fuse") }
 
 func (node1) CommonCPU(accel string) []string {
@@ -82,7 +84,7 @@ args: -device 'virtio rng' "a b" c\ d
 		t.Fatal(err)
 	}
 	want := Spec{
-		VMID: 100, Name: "web", RunDir: "/run/sauh/qemu", User: 1100000100, Accel: TCG, Machine: "pc-i440fx-9.2+sauh2",
+		VMID: 100, Name: "web", RunDir: "/run/sauh/qemu", User: 1100000100, Accel: TCG, Machine: "pc-i440fx-9.2+sauh4",
 		RTC: "base=utc", MachineOptions: []string{"smm=off"},
 		Globals: append([]string{"PIIX4_PM.disable_s3=1", "PIIX4_PM.disable_s4=1"}, usoGlobals()...),
 		CPU:     "qemu64,+popcnt,+pni,+sse4.1,+sse4.2,+ssse3,+aes,+pclmulqdq", Sockets: 2, Cores: 2, MemoryMiB: 1024,
@@ -91,15 +93,16 @@ args: -device 'virtio rng' "a b" c\ d
 			{
 				ID: "virtio0", Volume: "nas:100/vm-100-disk-0.qcow2", Path: "/srv/nas/images/100/vm-100-disk-0.qcow2",
 				Format: storage.QCOW2, Direct: true, Discard: true, DetectZeroes: "unmap", WError: "stop",
-				RError: "stop",
+				RError: "stop", DefaultAIO: aioIOUring,
 			},
 			{
 				ID: "virtio1", Volume: "/srv/fuse/x.raw", Path: "/srv/fuse/x.raw", Format: storage.Raw,
-				DetectZeroes: "on", WError: "report", RError: "stop", BootIndex: 100,
+				DetectZeroes: "on", WError: "report", RError: "stop", BootIndex: 100, DefaultAIO: aioThreads,
 			},
 			{
 				ID: "scsi0", Volume: "nas:100/vm-100-disk-2.raw", Path: "/srv/nas/images/100/vm-100-disk-2.raw",
 				Format: storage.Raw, WriteThrough: true, DetectZeroes: "on", WError: "stop", RError: "stop",
+				DefaultAIO: aioThreads,
 			},
 		},
 		SCSIController: "virtio-scsi-single",

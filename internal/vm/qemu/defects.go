@@ -21,7 +21,8 @@ func (s Spec) ForQEMU(v qemubug.Version) Spec {
 
 // withWorkarounds returns d without the options that trigger defects of its QEMU version. No version is safe with an
 // I/O thread: a pause waits only for the requests, and can close the notifier of an interrupt that the thread has
-// deferred to the end of its batch.
+// deferred to the end of its batch. Drivers that do not batch, such as librbd, are no exception: a SCSI command of
+// several steps can outlast the pause, and then waits for the lock that the pausing thread holds.
 func (d Disk) withWorkarounds() Disk {
 	d.IOThread = d.IOThread && !d.QEMU.Known()
 	if d.QEMU.Supported() {
@@ -32,7 +33,7 @@ func (d Disk) withWorkarounds() Disk {
 		d.Discard, d.DetectZeroes = false, ""
 	}
 	if d.QEMU.Known() {
-		d.AIO = ""
+		d.AIO, d.DefaultAIO = "", ""
 	}
 	return d
 }

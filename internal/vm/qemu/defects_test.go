@@ -104,7 +104,7 @@ func TestWorkaroundsFollowTheVersionAndChangeNothingElse(t *testing.T) {
 	}
 	asked := config(",discard=on,iothread=1,aio=native", ",iothread=1,aio=io_uring")
 	old := asked.ForQEMU(debian12)
-	plain := config(",detect_zeroes=0", "").ForQEMU(debian13)
+	plain := config(",detect_zeroes=0,aio=threads", ",aio=threads").ForQEMU(debian13)
 	if diff := cmp.Diff(Argv(plain), Argv(old)); diff != "" {
 		t.Errorf("arguments (-want +got):\n%s", diff)
 	}
@@ -114,7 +114,8 @@ func TestWorkaroundsFollowTheVersionAndChangeNothingElse(t *testing.T) {
 		}
 	}
 	raw, _ := old.Disk("virtio0")
-	if target := argv(nodes(raw.WithImage("nas:100/c.qcow2", "/c.qcow2", storage.QCOW2))); mentions(target, "unmap") {
+	moved := raw.WithImage("nas:100/c.qcow2", "/c.qcow2", storage.QCOW2, storage.Features{})
+	if target := argv(nodes(moved)); mentions(target, "unmap") {
 		t.Errorf("a move's target passes discards on: %s", target)
 	}
 

@@ -327,14 +327,6 @@ func fileDriver(d Disk) string {
 	return "host_device"
 }
 
-// aio returns the AIO mode. Linux native AIO requires O_DIRECT.
-func (d Disk) aio() string {
-	if d.AIO == "" || d.AIO == "native" && !d.Direct {
-		return "threads"
-	}
-	return d.AIO
-}
-
 // Backend returns the ID by which QMP block commands address the disk's device. It does not change with the block
 // nodes.
 func (d Disk) Backend() string {

@@ -80,6 +80,7 @@ func (s Spec) withoutHostResources(dir string) (Spec, error) {
 	s.Disks = slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.ID == tpmState })
 	for i, d := range s.Disks {
 		d.Path, d.Format, d.Direct, d.AIO, d.Passthrough = filepath.Join(dir, d.ID), storage.Raw, false, "", false
+		d.DefaultAIO = ""
 		if err := errors.Join(os.WriteFile(d.Path, nil, 0o600), os.Truncate(d.Path, 1<<20)); err != nil {
 			return s, err
 		}

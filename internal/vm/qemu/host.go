@@ -6,7 +6,6 @@ import (
 	"strconv"
 	"strings"
 
-	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -14,6 +13,8 @@ import (
 type Resolver interface {
 	// Attach makes a volume accessible on this node; see storage.Driver.Attach.
 	Attach(ctx context.Context, volid string) (storage.Attachment, error)
+	// Features returns those of a volume's storage.
+	Features(volid string) storage.Features
 	// Direct reports whether the file at path can be opened with O_DIRECT; see ProbeDirect.
 	Direct(path string) bool
 	// Machine returns the versioned machine type for name; see ResolveMachine.
@@ -28,12 +29,14 @@ type Resolver interface {
 
 // Host describes the optional capabilities of a node. The zero value has none.
 type Host struct {
-	// IOURing reports that the kernel has io_uring and QEMU may use it.
+	// IOURing is the result of [IOUringAllowed].
 	IOURing bool
 	// Nested is the CPU's virtualization flag, "vmx" or "svm", or "" if it has none.
 	Nested string
 	// VhostRegions is the result of [VhostRegions].
 	VhostRegions int
+	// OlderPeers means that a node to which guests can migrate still runs the previous release.
+	OlderPeers bool
 }
 
 const vhostDevice = "/dev/vhost-net"
@@ -56,7 +59,7 @@ func VhostRegions() int {
 
 // ProbeHost detects the capabilities of this node.
 func ProbeHost() Host {
-	h := Host{IOURing: sys.IOUringWorks(), VhostRegions: VhostRegions()}
+	h := Host{IOURing: IOUringAllowed(), VhostRegions: VhostRegions()}
 	info, err := os.ReadFile("/proc/cpuinfo")
 	if err != nil {
 		return h

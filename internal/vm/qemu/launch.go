@@ -119,8 +119,7 @@ func execute(ctx context.Context, s Spec, cgroupDir string) (*child, error) {
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), binary, append(args, "-sandbox", sandbox)...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", output, output, inherited.files
 	err = sys.Confinement{
-		Cgroup: cgroupDir, User: s.User, Groups: groups, Datagrams: needsDatagrams(args),
-		IOUring: mentions(args, "io_uring"),
+		Cgroup: cgroupDir, User: s.User, Groups: groups, Datagrams: needsDatagrams(args), IOUring: s.IOUring,
 	}.Start(cmd)
 	if err != nil {
 		c.abandon()

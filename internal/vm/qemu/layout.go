@@ -8,11 +8,13 @@ import (
 // A layout determines which devices Argv adds to a VM implicitly. A guest keeps its layout across migrations until it
 // is stopped and started, so an old layout must stay supported as long as guests may run with it.
 const (
-	layoutPlain    = iota // no suffix; used by the first version
-	layoutPanic           // adds the pvpanic device
-	layoutFixedPCI        // every device has Proxmox VE's PCI address
-	layoutHotplug         // adds CPU or memory hotplug; other guests still start with layoutFixedPCI
-	currentLayout  = layoutHotplug
+	layoutPlain         = iota // no suffix; used by the first version
+	layoutPanic                // adds the pvpanic device
+	layoutFixedPCI             // every device has Proxmox VE's PCI address
+	layoutHotplug              // adds CPU or memory hotplug; other guests still start with layoutFixedPCI
+	layoutQueues               // layoutFixedPCI with several queues for virtio NICs; not for guests with one vCPU
+	layoutHotplugQueues        // layoutHotplug with the same queues
+	currentLayout       = layoutHotplugQueues
 )
 
 // layoutSeparator separates QEMU's machine type from the layout number, as in "pc-i440fx-10.0+sauh1", like Proxmox VE's
@@ -20,7 +22,7 @@ const (
 // QEMU would not reject a migration in which only one side has such a device, but the device would stop working.
 const layoutSeparator = "+sauh"
 
-// withLayout appends the layout of newly started guests without CPU or memory hotplug to a machine type.
+// withLayout appends the earliest layout that a guest can start with to a machine type.
 func withLayout(machine string) string { return appendLayout(machine, layoutFixedPCI) }
 
 func appendLayout(machine string, layout int) string {

@@ -118,6 +118,8 @@ func (n thisNode) Attach(_ context.Context, volid string) (storage.Attachment, e
 	return storage.Attachment{Kind: storage.KindFile, Path: path, Format: format}, nil
 }
 
+func (thisNode) Features(string) storage.Features { return storage.Features{} }
+
 func (thisNode) Direct(path string) bool   { return ProbeDirect(path) }
 func (thisNode) Host() Host                { h := ProbeHost(); h.Nested = "vmx"; return h }
 func (thisNode) MTU(string) int            { return 1500 }
@@ -266,7 +268,7 @@ func createNetwork(t *testing.T, s Spec) {
 				"tuntap", "add", n.Tap, "mode", "tap", "user", fmt.Sprint(s.User), "group", fmt.Sprint(s.User),
 				"vnet_hdr",
 			}
-			if n.Queues > 1 {
+			if s.NICQueues(n) > 1 {
 				args = append(args, "multi_queue")
 			}
 			ip(args...)

@@ -107,7 +107,7 @@ func TestADiskMovesToALongerVolume(t *testing.T) {
 	if err := errors.Join(os.WriteFile(longer, nil, 0o600), os.Truncate(longer, 20<<20)); err != nil {
 		t.Fatal(err)
 	}
-	to := p.Spec().Disks[0].WithImage("store:longer", longer, storage.Raw)
+	to := p.Spec().Disks[0].WithImage("store:longer", longer, storage.Raw, storage.Features{})
 	if err := p.BeginMove(t.Context(), to); err != nil {
 		t.Fatal(err)
 	}
@@ -144,7 +144,7 @@ func TestTheEFIDiskOfALinkedCloneMovesWithTheDataOfItsBase(t *testing.T) {
 	testutil.Must(t, p.Continue(ctx))
 	file := filepath.Join(b.runDir, "moved.raw")
 	testutil.Must(t, os.WriteFile(file, make([]byte, 1<<20), 0o600))
-	testutil.Must(t, p.BeginMove(ctx, from.WithImage("store:moved", file, storage.Raw)))
+	testutil.Must(t, p.BeginMove(ctx, from.WithImage("store:moved", file, storage.Raw, storage.Features{})))
 	testutil.Eventually(t, "the disk is copied", func() bool {
 		return testutil.Value(p.MoveJob(ctx))(t).Status == block.Ready
 	})

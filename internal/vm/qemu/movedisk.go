@@ -24,8 +24,9 @@ type Move struct {
 // images are not yet identical. Its value keeps an older word.
 const Synchronizing = "following"
 
-// WithImage returns d with another image, and with node names that do not collide with d's.
-func (d Disk) WithImage(volume, path string, format storage.Format) Disk {
+// WithImage returns d with another image, on a storage with the features f, and with node names that do not collide
+// with d's.
+func (d Disk) WithImage(volume, path string, format storage.Format, f storage.Features) Disk {
 	d.Volume, d.Path, d.Format = volume, path, format
 	d.Direct = d.Direct && ProbeDirect(path)
 	if d.NodeSuffix == "" {
@@ -33,7 +34,7 @@ func (d Disk) WithImage(volume, path string, format storage.Format) Disk {
 	} else {
 		d.NodeSuffix = ""
 	}
-	return d
+	return d.withAIO(f, true) // BeginMove knows whether the process may use io_uring
 }
 
 // HidesBase is block.Mirror.HidesBase for d. Other disks get a raw node above their image only as the target of a copy,
@@ -64,6 +65,7 @@ func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 	if m := p.Moving(); m != nil || !ok {
 		return model.Errorf(model.ErrBusy, "%s cannot be moved at the moment", to.ID)
 	}
+	to = p.Spec().confined(to)
 	if err := p.recordMove(&Move{To: to}); err != nil {
 		return err
 	}

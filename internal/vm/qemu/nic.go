@@ -25,13 +25,37 @@ func (s Spec) nicBackend(n NIC) Argument {
 		return Argument{{"type", "user"}, {"id", n.ID}}
 	}
 	a := Argument{{"type", "tap"}, {"id", n.ID}, {"ifname", n.Tap}, {"script", "no"}, {"downscript", "no"}}
-	if n.Queues > 1 {
-		a = append(a, Option{"queues", n.Queues})
+	if queues := s.NICQueues(n); queues > 1 {
+		a = append(a, Option{"queues", queues})
 	}
 	if s.usesVhost(n) {
 		a = append(a, Option{"vhost", true}) // the node's kernel processes the packets
 	}
 	return a
+}
+
+// maxDefaultQueues limits the default, because each queue costs a vhost thread and a ring of the guest's buffers.
+const maxDefaultQueues = 8
+
+// NICQueues returns the number of queues of NIC n. It does not depend on how many vCPUs are plugged.
+func (s Spec) NICQueues(n NIC) int {
+	if n.Queues > 0 || n.Device != virtioNet || n.Bridge == "" || s.layout() < layoutQueues {
+		return max(n.Queues, 1)
+	}
+	return min(s.Sockets*s.Cores, maxDefaultQueues)
+}
+
+// enableNICQueues gives a guest with several vCPUs the layout with several queues, unless it could then not migrate to
+// every node.
+func (s *Spec) enableNICQueues(h Host) {
+	if s.Sockets*s.Cores == 1 || h.OlderPeers {
+		return
+	}
+	typ, _, _ := splitMachine(s.Machine)
+	s.Machine = appendLayout(typ, layoutQueues)
+	if s.HasCPUOrMemoryHotplug() {
+		s.Machine = appendLayout(typ, layoutHotplugQueues)
+	}
 }
 
 func (s Spec) usesVhost(n NIC) bool {
@@ -91,8 +115,8 @@ func (s Spec) nicDevice(n NIC) Argument {
 			a = append(a, Option{"host_mtu", n.MTU})
 		}
 		// one vector per direction of each queue, one for the control queue and one for configuration changes
-		if n.Queues > 1 {
-			a = append(a, Option{"mq", true}, Option{"packed", true}, Option{"vectors", 2*n.Queues + 2})
+		if queues := s.NICQueues(n); queues > 1 {
+			a = append(a, Option{"mq", true}, Option{"packed", n.Queues > 1}, Option{"vectors", 2*queues + 2})
 		}
 		if s.layout() >= layoutFixedPCI {
 			a = append(a, Option{"rx_queue_size", 1024})

@@ -11,8 +11,8 @@ import (
 
 // Relocate converts s, the Spec of a guest running on another node, to the Spec of its migration target on this node.
 // The guest-visible hardware stays the same; configuration changes since the start remain pending. The run directory,
-// image paths and O_DIRECT support become this node's. runDir and accel are as for [FromConfig]. If this node lacks a
-// feature, or a device ties the guest to its node, the error names the configuration key.
+// image paths, O_DIRECT support and AIO modes become this node's. runDir and accel are as for [FromConfig]. If this
+// node lacks a feature, or a device ties the guest to its node, the error names the configuration key.
 func Relocate(ctx context.Context, s Spec, runDir, accel string, r Resolver) (Spec, error) {
 	if s.Accel == KVM && accel != KVM {
 		return Spec{}, model.Errorf(model.ErrUnavailable,
@@ -67,9 +67,7 @@ func relocateDisks(ctx context.Context, disks []Disk, r Resolver) ([]Disk, error
 		d.Path, d.Format = image.Path, image.Format
 		d.StaleLength = d.GrowsOnNFS()
 		d.Direct = d.Direct && r.Direct(d.Path)
-		if d.AIO == "io_uring" && !r.Host().IOURing {
-			d.AIO = ""
-		}
+		*d = d.withAIO(r.Features(d.Volume), r.Host().IOURing)
 	}
 	return disks, nil
 }

@@ -45,6 +45,7 @@ func TestRelocateKeepsGuestHardware(t *testing.T) {
 	want := runningSpec(t)
 	want.RunDir, want.Incoming, want.Paused = "/run/two", true, true
 	want.Disks[0].Path, want.Disks[0].Direct = "/mnt/fuse/images/100/vm-100-disk-0.raw", false
+	want.Disks[0].DefaultAIO = aioThreads
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
 	}

@@ -27,7 +27,7 @@ func (s Spec) ForSavedState(ctx context.Context, machine, cpu string, r Resolver
 	if _, err := r.Machine(ctx, typ); err != nil {
 		return Spec{}, fmt.Errorf("the memory state was saved with machine type %s: %w", typ, err)
 	}
-	if layout < layoutHotplug {
+	if layout != layoutHotplug && layout != layoutHotplugQueues {
 		s = s.withoutHotplug()
 	}
 	// An older version may have saved a guest that uses UDP segmentation offload, so offer it again. Other guests are

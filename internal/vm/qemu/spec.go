@@ -70,6 +70,8 @@ type Spec struct {
 	SMBIOS  []string `json:"smbios,omitempty"`
 	VMGenID string   `json:"vmgenid,omitempty"`
 	Disks   []Disk   `json:"disks,omitempty"`
+	// IOUring means that the process may use io_uring. Start allows it only if a disk needs it.
+	IOUring bool `json:"io_uring,omitempty"`
 	// SCSIController is the value of scsihw. It is "" in the early layouts if there is no SCSI disk.
 	SCSIController string `json:"scsi_controller,omitempty"`
 	NICs           []NIC  `json:"nics,omitempty"`
@@ -143,8 +145,10 @@ type Disk struct {
 	// Direct bypasses the host page cache (O_DIRECT). It is false if the file system does not support that; guest
 	// flushes still reach the disk.
 	Direct bool `json:"direct"`
-	// AIO is "native" (requires Direct), "io_uring", or "" for threads, which work everywhere.
-	AIO string `json:"aio,omitempty"`
+	// AIO is the configured mode, "native" (requires Direct) or "io_uring". DefaultAIO is set instead if the choice is
+	// left to Sauh, which makes it whenever it opens an image; see withAIO. Without either, QEMU uses its thread pool.
+	AIO        string `json:"aio,omitempty"`
+	DefaultAIO string `json:"default_aio,omitempty"`
 	// WriteThrough tells the guest that there is no write cache and flushes after each write.
 	WriteThrough bool `json:"write_through,omitempty"`
 	// NoFlush ignores the guest's flushes, so a power loss on the node loses written data.
@@ -200,7 +204,7 @@ type NIC struct {
 	Trunks []pveconf.Range `json:"trunks,omitempty"`
 	// RateBytes is the rate limit in bytes per second for each direction, or 0 for none.
 	RateBytes int64 `json:"rate_bytes,omitempty"`
-	// Queues is the queue count of a virtio NIC. 0 means one.
+	// Queues is the queue count of a virtio NIC, or 0 for the default; see Spec.NICQueues.
 	Queues int `json:"queues,omitempty"`
 	// LinkDown disconnects the link; see Link.
 	LinkDown  bool `json:"link_down,omitempty"`

@@ -81,7 +81,7 @@ func Start(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 	if err := removeLeftovers(ctx, s.RunDir, s.VMID, cgroupDir); err != nil {
 		return nil, err
 	}
-	s.ServesSPICE = s.canServeSPICE(ctx)
+	s.ServesSPICE, s.IOUring = s.canServeSPICE(ctx), mentions(Argv(s), aioIOUring)
 	p, err := launch(ctx, s, cgroupDir)
 	if err != nil {
 		return nil, cleanUpFailedStart(ctx, s, cgroupDir, err)

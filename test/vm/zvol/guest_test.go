@@ -154,7 +154,7 @@ func moveToZvol(t *testing.T) int64 {
 	must(t, err)
 	g := nested.Start(t, file(t, d, from.ID))
 	g.More(t, 100)
-	must(t, g.BeginMove(ctx, g.Spec().Disks[0].WithImage(to.ID, file(t, d, to.ID), to.Format)))
+	must(t, g.BeginMove(ctx, g.Spec().Disks[0].WithImage(to.ID, file(t, d, to.ID), to.Format, d.Features())))
 	for job := (block.Job{}); job.Status != "ready"; <-time.After(100 * time.Millisecond) {
 		job, err = g.MoveJob(ctx)
 		must(t, err)

@@ -374,7 +374,12 @@ func (r resolver) Attach(ctx context.Context, volid string) (storage.Attachment,
 
 func (r resolver) Direct(path string) bool { return qemu.ProbeDirect(path) }
 
-func (r resolver) Host() qemu.Host { return qemu.Host{} }
+func (r resolver) Features(volid string) storage.Features {
+	name, _, _ := strings.Cut(volid, ":")
+	return r.b.storages[name].Features()
+}
+
+func (r resolver) Host() qemu.Host { return qemu.ProbeHost() }
 func (r resolver) MTU(string) int  { return 1500 }
 
 func (r resolver) CommonCPU(string) []string { return nil }

@@ -84,7 +84,7 @@ func (s *Service) imageOf(ctx context.Context, from qemu.Disk, v storage.Volume)
 		return qemu.Disk{}, err
 	}
 	image, err := drv.Attach(ctx, v.ID)
-	return from.WithImage(v.ID, image.Path, image.Format), err
+	return from.WithImage(v.ID, image.Path, image.Format, drv.Features()), err
 }
 
 // mirrorPollInterval is how often a mirror's progress is read.

@@ -3,10 +3,13 @@ package qemuvm
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -31,6 +34,16 @@ func (r Resolver) Attach(ctx context.Context, volid string) (storage.Attachment,
 	return a, err
 }
 
+// Features implements qemu.Resolver. An unknown storage counts as shared.
+func (r Resolver) Features(volid string) storage.Features {
+	name, _ := state.VolumeStorage(volid)
+	d, err := r.Set.Driver(name)
+	if err != nil {
+		return storage.Features{Shared: true}
+	}
+	return d.Features()
+}
+
 // Direct implements qemu.Resolver.
 func (r Resolver) Direct(path string) bool { return qemu.ProbeDirect(path) }
 
@@ -42,7 +55,10 @@ func (r Resolver) Machine(ctx context.Context, name string) (string, error) {
 // Host implements qemu.Resolver.
 func (r Resolver) Host() qemu.Host {
 	h := r.Info.Capabilities()
-	h.VhostRegions = qemu.VhostRegions()
+	h.VhostRegions, h.IOURing = qemu.VhostRegions(), h.IOURing && qemu.IOUringAllowed()
+	h.OlderPeers = slices.ContainsFunc(r.Roster.Hosts(), func(n model.Node) bool {
+		return n.Level == ha.MinLevel && !n.Lost
+	})
 	return h
 }
 

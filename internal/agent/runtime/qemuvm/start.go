@@ -77,8 +77,8 @@ func (s *Runtime) makeTap(ctx context.Context, spec qemu.Spec, n qemu.NIC) error
 		return err
 	}
 	t := network.Tap{
-		Name: n.Tap, Bridge: n.Bridge, MTU: n.MTU, Tag: n.Tag, BytesPerSecond: n.RateBytes, MultiQueue: n.Queues > 1,
-		Owner: spec.User,
+		Name: n.Tap, Bridge: n.Bridge, MTU: n.MTU, Tag: n.Tag, BytesPerSecond: n.RateBytes,
+		MultiQueue: spec.NICQueues(n) > 1, Owner: spec.User,
 	}
 	for _, r := range n.Trunks {
 		t.Trunks = append(t.Trunks, network.Range(r))
