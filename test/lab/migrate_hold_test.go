@@ -216,10 +216,10 @@ func (m *migration) limit(source *qmp.Conn, bytesPerSecond int) {
 	})
 }
 
-// eachConnection calls do with a copy of each IPv4 connection of the source's QEMU.
+// eachConnection calls do with a copy of each IPv4 connection of the source's QEMU and its relay.
 func (m *migration) eachConnection(do func(fd int)) {
 	m.r.t.Helper()
-	for _, pid := range m.qemus(m.from) {
+	for _, pid := range testutil.Value(m.g.cgroup(m.from).Procs())(m.r.t) {
 		process, err := unix.PidfdOpen(pid, 0)
 		testutil.Must(m.r.t, err)
 		files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))

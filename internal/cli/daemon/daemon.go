@@ -49,7 +49,7 @@ func agentCommand(d Daemons) *cobra.Command {
 		},
 	}
 	cmd.Flags().StringVar(&config, "config", config, "configuration file with the node's name, addresses and bridge")
-	cmd.AddCommand(agentProbe(), agentUnmount(), agentTunnel(), agentTPM(), agentBackup(d))
+	cmd.AddCommand(agentProbe(), agentUnmount(), agentTunnel(), agentRelay(), agentTPM(), agentBackup(d))
 	return cmd
 }
 
@@ -95,6 +95,14 @@ func agentTunnel() *cobra.Command {
 	return &cobra.Command{
 		Use: "tunnel", Hidden: true, Short: "Tunnel a migration stream to another node", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return tunnel.Main(cmd.Context()) },
+	}
+}
+
+// agentRelay is the child process that the agent starts on each side of any other encrypted live migration.
+func agentRelay() *cobra.Command {
+	return &cobra.Command{
+		Use: "relay", Hidden: true, Short: "Encrypt or decrypt the connections of a migration", Args: command.Args(),
+		RunE: func(cmd *cobra.Command, _ []string) error { return tunnel.RelayMain(cmd.Context()) },
 	}
 }
 

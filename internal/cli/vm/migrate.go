@@ -119,9 +119,9 @@ func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 	f.StringVar(&r.Convergence, "convergence", "",
 		"strategy if the migration does not converge: throttle, postcopy or none (default throttle)")
 	f.IntVar(&r.Channels, "channels", 0, "number of additional parallel connections (default 2; "+
-		"none with post-copy or without encryption, and never with encryption on QEMU 10.0 or 10.1)")
-	f.StringVar(&r.Compression, "compression", "", "zstd or none (default zstd for encrypted migrations; "+
-		"none with post-copy, or with encryption on QEMU 10.0 or 10.1)")
+		"none with post-copy or without encryption)")
+	f.StringVar(&r.Compression, "compression", "", "zstd or none (default zstd for encrypted migrations "+
+		"with a link or bandwidth limit of up to 2.5 Gbit/s; none with post-copy)")
 	multipath := f.Bool("multipath", false,
 		"use both networks at once, which adds 200 ms of downtime (default: datacenter.cfg, or one network)")
 	return func() {

@@ -41,6 +41,8 @@ type Config struct {
 type Stream struct {
 	// Secure encrypts the stream.
 	Secure bool `json:"secure,omitempty"`
+	// Relay leaves the encryption to a process next to each QEMU. Otherwise QEMU encrypts, or in post-copy the tunnel.
+	Relay bool `json:"relay,omitempty"`
 	// Network is the migration network in CIDR form. "" is the cluster network.
 	Network string `json:"network,omitempty"`
 	// Channels is the number of multifd connections in addition to the main one.
@@ -58,7 +60,7 @@ type Stream struct {
 
 // ForQEMU returns s without the features that can crash a source of version v.
 func (s Stream) ForQEMU(v qemubug.Version) Stream {
-	if s.Secure && v.CrashesWithEncryptedChannels() {
+	if s.Secure && !s.Relay && v.CrashesWithEncryptedChannels() {
 		s.Channels, s.Compression = 0, ""
 	}
 	return s
@@ -74,10 +76,8 @@ func Defaults() Config {
 		// Every TCP connection and most users tolerate half a second.
 		MaxDowntime: 500 * time.Millisecond,
 		Converge:    Throttle,
-		// QEMU encrypts each page separately, and on the main connection also the description of each empty page. That
-		// takes longer than compressing many pages and encrypting them together. A guest of 512 MiB that wrote 50 MiB/s
-		// migrated in 1.0 s with these settings, and in 1.5 s without zstd. An idle one took 1.9 to 2.6 s on one
-		// connection.
+		// Each channel can use a core for each step: reading, compressing, encrypting and writing memory. The agent
+		// adds the relay if the target has one, and drops the compression on a fast network.
 		Stream: Stream{Secure: true, Channels: 2, Compression: "zstd"},
 		// One pass over 64 GiB takes 10 minutes at 1 Gbit/s.
 		Limit: 10 * time.Minute,

@@ -68,9 +68,9 @@ func connect(ctx context.Context, local io.ReadWriteCloser, key []byte, dial dia
 	stall := stallTimer{session: s}
 	for first := 0; ; {
 		began := time.Now()
-		conn, err := handshake(ctx, func(ctx context.Context) (net.Conn, error) {
+		conn, err := handshake(ctx, connectTimeout, func(ctx context.Context) (net.Conn, error) {
 			return dial(ctx, first)
-		}, func(c net.Conn) *tls.Conn { return tls.Client(c, config) })
+		}, func(c net.Conn) *tls.Conn { return tls.Client(idleConn{c}, config) })
 		if err == nil {
 			if err = s.run(conn); !stall.progressed(time.Since(began)) {
 				first++ // it connected but carried nothing, so try another network
@@ -117,15 +117,16 @@ func (stall *stallTimer) expired(d time.Duration) bool {
 
 // handshake opens a connection to a peer that has the key.
 func handshake(
-	ctx context.Context, open func(context.Context) (net.Conn, error), side func(net.Conn) *tls.Conn,
+	ctx context.Context, timeout time.Duration, open func(context.Context) (net.Conn, error),
+	side func(net.Conn) *tls.Conn,
 ) (*tls.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	raw, err := open(ctx)
 	if err != nil {
 		return nil, err
 	}
-	conn := side(idleConn{raw})
+	conn := side(raw)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		_ = raw.Close()
 		return nil, err
@@ -147,7 +148,9 @@ func Accept(ctx context.Context, local io.ReadWriteCloser, key []byte, listeners
 	conns := make(chan *tls.Conn)
 	for _, l := range listeners {
 		defer l.Close()
-		go acceptLoop(ctx, l, config, conns)
+		go acceptLoop(ctx, l, conns, connectTimeout, func(c net.Conn) *tls.Conn {
+			return tls.Server(idleConn{c}, config)
+		})
 	}
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
@@ -185,7 +188,9 @@ func Accept(ctx context.Context, local io.ReadWriteCloser, key []byte, listeners
 }
 
 // acceptLoop passes on the connections whose peer has the key.
-func acceptLoop(ctx context.Context, l net.Listener, config *tls.Config, conns chan<- *tls.Conn) {
+func acceptLoop(
+	ctx context.Context, l net.Listener, conns chan<- *tls.Conn, timeout time.Duration, side func(net.Conn) *tls.Conn,
+) {
 	for {
 		raw, err := l.Accept()
 		if errors.Is(err, net.ErrClosed) {
@@ -196,8 +201,7 @@ func acceptLoop(ctx context.Context, l net.Listener, config *tls.Config, conns c
 			continue
 		}
 		go func() {
-			conn, err := handshake(ctx, func(context.Context) (net.Conn, error) { return raw, nil },
-				func(c net.Conn) *tls.Conn { return tls.Server(c, config) })
+			conn, err := handshake(ctx, timeout, func(context.Context) (net.Conn, error) { return raw, nil }, side)
 			if err != nil {
 				return
 			}

@@ -131,7 +131,8 @@ func serveTPM(
 	inherited.tpm = os.NewFile(uintptr(ends[1]), tpmSocket)
 	defer qemu.Close()
 	defer tpm.Close()
-	return dir, runHelper(s, cgroupDir, []*os.File{qemu, tpm, export, state}, "agent", "tpm")
+	_, err = runHelper(s, cgroupDir, []*os.File{qemu, tpm, export, state}, "agent", "tpm")
+	return dir, err
 }
 
 // copyTPMState copies a volume to a file of user in dir. It gives the volume its full size, because swtpm shrinks a

@@ -24,10 +24,10 @@ const (
 )
 
 // startKernelPacing makes the kernel enforce the bandwidth limit on the memory stream's sockets until the switchover;
-// see DESIGN.md of core/migrate. It must be called before the transfer starts.
-func (s *source) startKernelPacing(ctx context.Context) {
+// see DESIGN.md of core/migrate. It must be called before the transfer starts. sender is the process that has them.
+func (s *source) startKernelPacing(ctx context.Context, sender int) {
 	limit, stream := s.Config.Bandwidth, s.Config.Stream
-	if limit == 0 || s.PID == 0 {
+	if limit == 0 || sender == 0 {
 		return
 	}
 	peer, err := netip.ParseAddrPort(net.JoinHostPort(s.prepared.Host, s.prepared.Port))
@@ -47,7 +47,7 @@ func (s *source) startKernelPacing(ctx context.Context) {
 	// This needs its own goroutine: the source's loop is blocked while QEMU waits for the connections in the
 	// switchover.
 	go func() {
-		done <- paceUntilSwitchover(events, s.PID, peer, stream.Channels+1, max(limit/channels, minPacingRate))
+		done <- paceUntilSwitchover(events, sender, peer, stream.Channels+1, max(limit/channels, minPacingRate))
 	}()
 	s.endPacing = func() {
 		cancel()

@@ -38,7 +38,7 @@ type QEMU interface {
 	// root can read them. It returns the directory's path as the process sees it. The file is deleted with the process,
 	// or by DropKeys.
 	PutKeys(ctx context.Context, text string) (dir string, err error)
-	// DropKeys deletes the key file, if it exists.
+	// DropKeys deletes the key file and stops the relay, if they exist.
 	DropKeys(ctx context.Context) error
 	// PutDiskKeys is PutKeys for the disks' connections. DropKeys deletes that file too.
 	PutDiskKeys(ctx context.Context, text string) (dir string, err error)
@@ -51,6 +51,13 @@ type QEMU interface {
 	Connect(ctx context.Context, name, key string, addresses []string) error
 	// Accept creates the other end of the tunnel. It listens on all hosts, and returns its addresses in the same order.
 	Accept(ctx context.Context, name, key string, hosts []string) (addresses []string, err error)
+	// SendThroughRelay connects to the relay at address, and starts a relay that encrypts the process's connections to
+	// it. It returns the path of the Unix socket to which the process connects, and the relay's PID. The relay survives
+	// the agent, and ends with the process or with DropKeys.
+	SendThroughRelay(ctx context.Context, key, address string, s migrate.Stream) (socket string, pid int, err error)
+	// ReceiveThroughRelay starts the other relay, which listens on host. It returns that port, and the path of the Unix
+	// socket on which the process must listen.
+	ReceiveThroughRelay(ctx context.Context, key, host string, s migrate.Stream) (socket, port string, err error)
 	// CopyChanges is block.Monitor.CopyChanges for this process.
 	CopyChanges(ctx context.Context, c block.Changes) error
 	// WithUserfaultfd allows the process to open the userfaultfd that post-copy needs while f runs.
@@ -111,7 +118,7 @@ type PrepareRequest struct {
 	Sent map[string]string `json:"sent,omitempty"`
 }
 
-// PrepareResponse says where the target's QEMU listens.
+// PrepareResponse says where the target's QEMU or its relay listens.
 type PrepareResponse struct {
 	Host string `json:"host,omitempty"`
 	Port string `json:"port,omitempty"`
@@ -126,7 +133,7 @@ type PrepareResponse struct {
 	Sent int `json:"sent,omitempty"`
 }
 
-// peers returns the addresses to which the source's QEMU connects directly.
+// peers returns the addresses to which the source's QEMU or its relay connects.
 func (a PrepareResponse) peers() (out []string) {
 	for _, port := range []string{a.Port, a.DisksPort} {
 		if port != "" {
@@ -167,7 +174,7 @@ type LocalState struct {
 	// record.
 	Other      string `json:"other,omitempty"`
 	OtherEpoch uint64 `json:"other_epoch,omitempty"`
-	// Peers are the addresses to which the source's QEMU connects, as host:port.
+	// Peers are the addresses to which the source's QEMU or its relay connects, as host:port.
 	Peers []string `json:"peers,omitempty"`
 	// Disks is set on a source that mirrors disks. Volumes is StartRequest.Volumes, on the target.
 	Disks   bool              `json:"disks,omitempty"`
@@ -211,7 +218,8 @@ type SourceDeps struct {
 	// Send copies an unused volume to the target, and returns its ID there. The target deletes it if Finished reports
 	// that it is not the owner. Send may be nil if the request has no unused volumes.
 	Send func(ctx context.Context, d Disk) (volume string, err error)
-	// PID is the guest's process, whose connections the kernel paces. With 0, only QEMU limits the bandwidth.
+	// PID is the guest's process, whose connections the kernel paces unless it has a relay. With 0, only QEMU limits
+	// the bandwidth.
 	PID int
 	// Progress receives QEMU's memory counters and the completed rounds about ten times a second. It must not block,
 	// and may be nil. Disks report with storage.Progress, like any other copy.
@@ -228,8 +236,8 @@ type TargetDeps struct {
 	// Peer returns the agent of another node: the source or, when a restarted agent adopts the source of a post-copy
 	// migration, the target.
 	Peer func(node string) Peer
-	// BreakConnections shuts down the connections from a guest's process to peers without using QMP, because QEMU may
-	// not respond while they exist. It may be nil.
+	// BreakConnections shuts down the connections from a guest's process and its relay to peers without using QMP,
+	// because QEMU may not respond while they exist. It may be nil.
 	BreakConnections func(id model.VMID, peers []netip.AddrPort) error
 	// Allocate creates a volume for each disk, and returns their IDs by those on the source. A volume is empty unless
 	// content has an entry for the source's ID. The provider deletes the volumes if Finished reports that this node is

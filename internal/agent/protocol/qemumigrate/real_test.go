@@ -36,6 +36,7 @@ type realQEMU struct {
 	keys string
 	// socket is the path of its monitor.
 	socket string
+	relays context.Context //nolint:containedctx // ends with the test
 }
 
 func (q *realQEMU) QMP() *qmp.Conn { return q.conn }
@@ -83,6 +84,37 @@ func (q *realQEMU) Accept(ctx context.Context, name, key string, hosts []string)
 	}
 	go func() { _ = tunnel.Accept(context.Background(), local, []byte(key), []net.Listener{l}) }()
 	return []string{l.Addr().String()}, nil
+}
+
+func (q *realQEMU) SendThroughRelay(_ context.Context, key, address string, s migrate.Stream) (string, int, error) {
+	var remotes []net.Conn
+	for range s.Channels + 1 {
+		conn, err := net.Dial("tcp", address)
+		if err != nil {
+			return "", 0, err
+		}
+		remotes = append(remotes, conn)
+	}
+	socket := q.socket + ".out"
+	l, err := net.Listen("unix", socket)
+	if err == nil {
+		go func() { _ = tunnel.Send(q.relays, l, []byte(key), remotes) }()
+	}
+	return socket, os.Getpid(), err
+}
+
+func (q *realQEMU) ReceiveThroughRelay(_ context.Context, key, host string, s migrate.Stream) (string, string, error) {
+	l, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+	if err != nil {
+		return "", "", err
+	}
+	socket := q.socket + ".in"
+	go func() {
+		_ = tunnel.Receive(q.relays, l, []byte(key), s.Channels+1,
+			func() (net.Conn, error) { return net.Dial("unix", socket) })
+	}()
+	_, port, err := net.SplitHostPort(l.Addr().String())
+	return socket, port, err
 }
 
 func (q *realQEMU) WithUserfaultfd(f func() error) error { return f() }
@@ -161,7 +193,7 @@ func (r *realFixture) start(ctx context.Context, name string, args ...string) (*
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	q := &realQEMU{cmd: cmd, gone: make(chan struct{}), keys: socket + ".keys", socket: socket}
+	q := &realQEMU{cmd: cmd, gone: make(chan struct{}), keys: socket + ".keys", socket: socket, relays: r.t.Context()}
 	go func() {
 		_ = cmd.Wait() // killed or quit, both are expected
 		close(q.gone)
@@ -331,6 +363,8 @@ func TestRealQEMUAcceptsEveryStream(t *testing.T) {
 		"two encrypted channels": {Secure: true, Channels: 2},
 		"encrypted zstd":         {Secure: true, Channels: 1, Compression: "zstd"},
 		"multipath":              {Secure: true, Channels: 2, MPTCP: true},
+		"relay":                  {Secure: true, Relay: true},
+		"relay with zstd":        {Secure: true, Relay: true, Channels: 2, Compression: "zstd"},
 		"encrypted post-copy":    {Secure: true, Postcopy: true},
 	} {
 		t.Run(name, func(t *testing.T) {

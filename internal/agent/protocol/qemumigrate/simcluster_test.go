@@ -342,6 +342,15 @@ func (h *handle) CopyChanges(context.Context, block.Changes) error {
 	return nil
 }
 
+// The simulated QEMU has no Unix sockets. It cannot tell a relay from the network, whose faults are injected.
+func (h *handle) SendThroughRelay(context.Context, string, string, migrate.Stream) (string, int, error) {
+	return "", 0, errors.ErrUnsupported
+}
+
+func (h *handle) ReceiveThroughRelay(context.Context, string, string, migrate.Stream) (string, string, error) {
+	return "", "", errors.ErrUnsupported
+}
+
 func (h *handle) WithUserfaultfd(f func() error) error { return f() }
 
 func (h *handle) Disconnect(context.Context) {}

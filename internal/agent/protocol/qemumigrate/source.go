@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"sync"
 	"time"
@@ -514,15 +515,29 @@ func (s *source) singlePathNote() string {
 // migration and none of an earlier one.
 func (s *source) transfer(ctx context.Context) error {
 	s.subscribe(ctx)
-	s.startKernelPacing(ctx)
-	to := address(s.qemu.QMP().Version(), s.prepared.Host, s.prepared.Port, s.prepared.MPTCP)
-	if s.Config.Stream.Postcopy {
-		var err error
-		if to, err = s.connect(ctx); err != nil {
-			return err
-		}
+	to, sender, err := s.destination(ctx)
+	if err != nil {
+		return err
 	}
+	s.startKernelPacing(ctx, sender)
 	return monitor{s.qemu.QMP()}.transfer(ctx, to)
+}
+
+// destination starts the tunnel or relay that the stream needs. It returns the arguments for migrate, and the process
+// whose connections can be paced.
+func (s *source) destination(ctx context.Context) (to map[string]any, sender int, err error) {
+	stream, target := s.Config.Stream, s.prepared
+	switch {
+	case stream.Postcopy:
+		to, err = s.connect(ctx)
+		return to, s.PID, err
+	case stream.Relay:
+		stream.MPTCP = target.MPTCP
+		socket, pid, err := s.qemu.SendThroughRelay(s.userCtx, s.key, net.JoinHostPort(target.Host, target.Port),
+			stream)
+		return unixAddress(socket), pid, err
+	}
+	return address(s.qemu.QMP().Version(), target.Host, target.Port, target.MPTCP), s.PID, nil
 }
 
 func (s *source) subscribe(ctx context.Context) {

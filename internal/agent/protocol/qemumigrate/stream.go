@@ -72,7 +72,7 @@ func (m monitor) setUp(ctx context.Context, q QEMU, s streamEnd) error {
 	if s.Compression != "" {
 		params["multifd-compression"] = s.Compression
 	}
-	if s.Secure && !s.Postcopy { // in post-copy, the tunnel encrypts
+	if s.Secure && !s.Relay && !s.Postcopy { // in post-copy, the tunnel encrypts
 		if err := m.putKeys(ctx, q, s); err != nil {
 			return err
 		}
@@ -146,6 +146,10 @@ func address(v qmp.Version, host, port string, mptcp bool) map[string]any {
 	return channel(addr)
 }
 
+// unixAddress returns the arguments of migrate and migrate-incoming for a Unix socket, in a form that all versions
+// know.
+func unixAddress(path string) map[string]any { return map[string]any{"uri": "unix:" + path} }
+
 // channel returns the arguments that send the whole stream to one address.
 func channel(addr map[string]any) map[string]any {
 	return map[string]any{"channels": []any{map[string]any{"channel-type": "main", "addr": addr}}}
@@ -203,11 +207,29 @@ func (m monitor) listen(
 	if s.Postcopy {
 		return m.accept(ctx, q, hosts, key)
 	}
+	if s.Relay {
+		return m.listenBehindRelay(ctx, q, hosts[0], s, key)
+	}
 	mptcp, err := m.listenAt(ctx, hosts[0], s.MPTCP)
 	if err != nil {
 		return PrepareResponse{}, err
 	}
 	return m.listenAddress(ctx, hosts[0], mptcp)
+}
+
+// listenBehindRelay starts the target's relay, and makes QEMU wait for its connections.
+func (m monitor) listenBehindRelay(
+	ctx context.Context, q QEMU, host string, s migrate.Stream, key string,
+) (PrepareResponse, error) {
+	bind := host
+	if s.MPTCP { // see listenAt
+		bind = anyAddress(host)
+	}
+	socket, port, err := q.ReceiveThroughRelay(ctx, key, bind, s)
+	if err != nil {
+		return PrepareResponse{}, err
+	}
+	return PrepareResponse{Host: host, Port: port, MPTCP: s.MPTCP}, m.incoming(ctx, unixAddress(socket))
 }
 
 // listenAddress returns the address on which QEMU has just begun to listen.

@@ -106,7 +106,9 @@ func (r *realFixture) fill() {
 // must not keep the guest paused.
 func TestRealQEMUResumesIfTargetHangsInSwitchover(t *testing.T) {
 	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
-	for name, s := range map[string]migrate.Stream{"unencrypted": {}, "encrypted": migrate.Defaults().Stream} {
+	for name, s := range map[string]migrate.Stream{
+		"unencrypted": {}, "encrypted": migrate.Defaults().Stream, "relay": {Secure: true, Relay: true, Channels: 2},
+	} {
 		t.Run(name, func(t *testing.T) {
 			r := newRealFixture(t)
 			r.fill()

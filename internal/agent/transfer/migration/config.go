@@ -133,6 +133,25 @@ const oneChannelBelow = 1 << 20
 // pace it, and QEMU lets each channel exceed the limit by up to 5 MiB/s.
 const unpacedChannelsFrom = 64 << 20
 
+// compressUpTo is the highest speed, in bytes per second, at which memory is compressed by default: 2.5 Gbit/s. A core
+// compresses about as much, so on a faster network two channels gain little, and lose time on incompressible memory.
+const compressUpTo = 2_500_000_000 / 8
+
+// isSlow reports whether a bandwidth limit, or this node's link to the migration network, is at most compressUpTo. A
+// link of unknown speed, such as a virtual NIC, counts as fast.
+func (d *Source) isSlow(c migrate.Config) bool {
+	own, _ := d.Roster.Host(d.Node) // without an address, the speed is unknown
+	address := own.Cluster
+	if c.Stream.Network != "" {
+		address, _ = addressIn(d.Node, c.Stream.Network)
+	}
+	limit := pveconf.LowerLimit(c.Bandwidth, d.Queue.shareMiB()<<20)
+	if addr, err := netip.ParseAddr(address); err == nil {
+		limit = pveconf.LowerLimit(limit, hostnetwork.LinkSpeed(addr))
+	}
+	return limit > 0 && limit <= compressUpTo
+}
+
 // switchoverFactor is the minimum switchover limit, as a multiple of the requested downtime.
 const switchoverFactor = 5
 

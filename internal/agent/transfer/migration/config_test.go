@@ -116,7 +116,7 @@ func TestDefaultPostcopyFallsBackToThrottling(t *testing.T) {
 	testutil.Must(t, err)
 	disks := []qemumigrate.Disk{{Volume: "own:100/vm-100-disk-0.raw"}}
 	defaults := migrate.Defaults()
-	defaults.Stream = defaults.Stream.ForQEMU(p.Spec().QEMU)
+	defaults.Stream = migrate.Stream{Secure: true, Relay: true, Channels: 2}
 	defaults.Disks = true
 	got, warning, err := moves.Settings(api.MigrateRequest{}, f, p, disks)
 	testutil.Must(t, err)
@@ -167,25 +167,36 @@ func TestEncryptedMemoryUsesOneConnectionWhereSeveralCanCrashQEMU(t *testing.T) 
 			t.Errorf("QEMU %q: got %+v, want %+v", version, got, want)
 		}
 	}
+	relayed := migrate.Stream{Secure: true, Relay: true, Channels: 4, Compression: "zstd"}
+	for r, warns := range map[api.MigrateRequest]bool{
+		{}: false, {Compression: "none"}: false, {Compression: "zstd"}: true, {Channels: 4}: true,
+	} {
+		got, warning := migration.WithoutRelay(relayed, r, qemubug.Parse("10.0.13"))
+		if got != one || strings.HasPrefix(warning, "WARN: using one connection") != warns {
+			t.Errorf("%+v: got %+v, %q", r, got, warning)
+		}
+	}
+}
 
+func TestEncryptedMemoryIsRelayedAndCompressedOnlyOnASlowPath(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100)
-	n.AddRunningVM(agenttest.RunningSpec()) // on QEMU 10.0
+	n.AddRunningVM(agenttest.RunningSpec())
 	moves, p := n.Member.MigrationSource, qemuvm.Of(n.Member.Processes.Get(100))
 	f := testutil.Value(moves.Files.Own(100))(t)
-	for _, c := range []struct {
-		r     api.MigrateRequest
-		want  migrate.Stream
-		warns bool
-	}{
-		{api.MigrateRequest{}, one, false},
-		{api.MigrateRequest{Compression: "none"}, one, false},
-		{api.MigrateRequest{Compression: "zstd"}, one, true},
-		{api.MigrateRequest{Channels: 4}, one, true},
-		{api.MigrateRequest{Channels: 4, Type: "insecure"}, migrate.Stream{Channels: 4}, false},
+	relayed := func(channels int, compression string) migrate.Stream {
+		return migrate.Stream{Secure: true, Relay: true, Channels: channels, Compression: compression}
+	}
+	for r, want := range map[api.MigrateRequest]migrate.Stream{
+		{}:                        relayed(2, ""),
+		{BandwidthKiB: 1_000_000}: relayed(2, ""),
+		{BandwidthKiB: 100_000}:   relayed(2, "zstd"),
+		{BandwidthKiB: 100_000, Compression: "none"}: relayed(2, ""),
+		{Channels: 4, Compression: "zstd"}:           relayed(4, "zstd"),
+		{Channels: 4, Type: "insecure"}:              {Channels: 4},
+		{Convergence: "postcopy"}:                    {Secure: true, Postcopy: true},
 	} {
-		got, warning, err := moves.Settings(c.r, f, p, nil)
-		if err != nil || got.Stream != c.want || strings.HasPrefix(warning, "WARN: using one connection") != c.warns {
-			t.Errorf("%+v: got %+v, %q, %v", c.r, got.Stream, warning, err)
+		if got, warning, err := moves.Settings(r, f, p, nil); err != nil || got.Stream != want || warning != "" {
+			t.Errorf("%+v: got %+v, %q, %v", r, got.Stream, warning, err)
 		}
 	}
 }

@@ -27,7 +27,7 @@ func (a *Target) AdoptReplica(ctx context.Context, id model.VMID, x qemumigrate.
 
 func (a *Target) CatchUp(p *qemuvm.VM) { a.restorePriorityLater(p) }
 
-func (a *Target) Check(ctx context.Context, peer string, r CheckRequest) (struct{}, error) {
+func (a *Target) Check(ctx context.Context, peer string, r CheckRequest) (CheckResponse, error) {
 	return a.check(ctx, peer, r)
 }
 
@@ -82,6 +82,8 @@ func (l *Leftovers) Clear(ctx context.Context, id model.VMID, logf func(string, 
 }
 
 func (l *Leftovers) Volumes(id model.VMID) ([]string, error) { return l.volumes(id) }
+
+var WithoutRelay = withoutRelay
 
 var VolumeSize = volumeSize
 

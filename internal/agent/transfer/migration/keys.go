@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// keysLabel labels the directory with the stream's key that is passed to QEMU.
+// keysLabel labels the directory that is passed to QEMU with the stream's key, or with its relay's socket.
 const keysLabel = "sauh-migration-key"
 
 // diskKeysLabel does the same for the disks' connections.
@@ -38,37 +38,48 @@ func (q migratingVM) PutDiskKeys(ctx context.Context, text string) (string, erro
 }
 
 func (q migratingVM) putKeys(ctx context.Context, label, text string) (string, error) {
-	if err := q.dropKeys(ctx, label); err != nil {
+	dir, err := q.newKeysDir(ctx, label)
+	if err != nil {
 		return "", err
 	}
-	dir, user := q.keysDir(label), int(q.Spec().User)
-	err := os.Mkdir(dir, 0o700)
+	defer dir.Close()
 	for name, content := range map[string]string{"keys.psk": text, "dh-params.pem": qemumigrate.DHParams} {
-		file := filepath.Join(dir, name)
-		if err == nil {
-			err = os.WriteFile(file, []byte(content), 0o400)
-		}
-		if err == nil {
-			err = os.Chown(file, user, user)
+		if err := os.WriteFile(filepath.Join(dir.Name(), name), []byte(content), 0o400); err != nil {
+			return "", err
 		}
 	}
-	if err == nil {
-		err = os.Chown(dir, user, user)
+	return q.giveKeysDir(ctx, dir, label)
+}
+
+// newKeysDir replaces the directory with a label by an empty one, which only root can access. The caller closes it.
+func (q migratingVM) newKeysDir(ctx context.Context, label string) (*os.File, error) {
+	if err := q.dropKeys(ctx, label); err != nil {
+		return nil, err
 	}
+	if err := os.Mkdir(q.keysDir(label), 0o700); err != nil {
+		return nil, err
+	}
+	return os.Open(q.keysDir(label))
+}
+
+// giveKeysDir makes the guest's user the owner of dir and its files, and returns its path as QEMU sees it.
+func (q migratingVM) giveKeysDir(ctx context.Context, dir *os.File, label string) (string, error) {
+	names, err := dir.Readdirnames(0)
 	if err != nil {
 		return "", err
 	}
-	f, err := os.Open(dir)
-	if err != nil {
-		return "", err
+	user := int(q.Spec().User)
+	for _, name := range append(names, ".") { // the directory last, so that the guest cannot replace a file meanwhile
+		if err := os.Chown(filepath.Join(dir.Name(), name), user, user); err != nil {
+			return "", err
+		}
 	}
-	defer f.Close()
-	return q.GiveDirectory(ctx, f, label)
+	return q.GiveDirectory(ctx, dir, label)
 }
 
 // DropKeys implements qemumigrate.QEMU.
 func (q migratingVM) DropKeys(ctx context.Context) error {
-	return errors.Join(q.dropKeys(ctx, keysLabel), q.dropKeys(ctx, diskKeysLabel))
+	return errors.Join(q.stopRelay(), q.dropKeys(ctx, keysLabel), q.dropKeys(ctx, diskKeysLabel))
 }
 
 func (q migratingVM) dropKeys(ctx context.Context, label string) error {

@@ -6,13 +6,14 @@ import (
 	"sauh.dev/sauh/internal/core/qemubug"
 )
 
-// streamFor returns the stream that a process of QEMU version v sends in place of s, and a warning if that drops an
-// option of the request.
-func streamFor(s migrate.Stream, r api.MigrateRequest, v qemubug.Version) (_ migrate.Stream, warning string) {
+// withoutRelay returns the stream that a process of QEMU version v encrypts itself in place of s, and a warning if that
+// drops an option of the request.
+func withoutRelay(s migrate.Stream, r api.MigrateRequest, v qemubug.Version) (_ migrate.Stream, warning string) {
+	s.Relay = false
 	safe := s.ForQEMU(v)
 	if safe != s && (r.Channels != 0 || r.Compression == "zstd") {
-		warning = "WARN: using one connection without compression, because QEMU 10.0 and 10.1 can crash when an " +
-			"encrypted migration with several connections fails; on a private network, use --migration-type insecure"
+		warning = "WARN: using one connection without compression, because node " + r.Target + " has an older " +
+			"release of Sauh; upgrade it, or on a private network, use --migration-type insecure"
 	}
 	return safe, warning
 }

@@ -351,7 +351,14 @@ func (d *Source) negotiate(
 		return settings, "", check, err
 	}
 	check.Stream, check.Disks = settings.Stream, migrating
-	return settings, notice, check, d.AskTarget(ctx, r.Target, check)
+	response, err := d.ask(ctx, r.Target, check)
+	if settings.Stream.Relay && !response.Relay {
+		var warning string
+		settings.Stream, warning = withoutRelay(settings.Stream, r, p.Spec().QEMU)
+		// A request for channels rules out post-copy, so only one of the two is set.
+		check.Stream, notice = settings.Stream, cmp.Or(warning, notice)
+	}
+	return settings, notice, check, err
 }
 
 // localDisksToMigrate returns the local disks that migrate with the guest; see runningDisks. If all attached disks are
@@ -449,9 +456,11 @@ func (d *Source) config(
 		}
 	}
 	settings, notice, err = migrationConfig(r, f.Config, wanted, len(qemumigrate.MirroredDisks(migrating)) > 0, tooOld)
-	var overridden string
-	settings.Stream, overridden = streamFor(settings.Stream, r, p.Spec().QEMU)
-	return settings, cmp.Or(overridden, notice), err // a request for channels rules out post-copy, so only one is set
+	settings.Stream.Relay = settings.Stream.Secure && !settings.Stream.Postcopy
+	if r.Compression == "" && settings.Stream.Compression != "" && !d.isSlow(settings) {
+		settings.Stream.Compression = ""
+	}
+	return settings, notice, err
 }
 
 func (d *Source) migrateOnline(
@@ -595,6 +604,12 @@ type CheckRequest struct {
 	Handover bool `json:"handover,omitempty"`
 }
 
+// CheckResponse is the response of a target that accepts a guest.
+type CheckResponse struct {
+	// Relay confirms migrate.Stream.Relay, which a node with release 0.2.0 ignores.
+	Relay bool `json:"relay,omitempty"`
+}
+
 // acceptance is a request that the target has accepted.
 type acceptance struct {
 	request CheckRequest
@@ -640,8 +655,13 @@ func (d *Source) checkOnline(target string) error {
 
 // AskTarget asks the target whether it accepts a guest. It fails if the target is offline.
 func (d *Source) AskTarget(ctx context.Context, target string, r CheckRequest) error {
+	_, err := d.ask(ctx, target, r)
+	return err
+}
+
+func (d *Source) ask(ctx context.Context, target string, r CheckRequest) (CheckResponse, error) {
 	if err := d.checkOnline(target); err != nil {
-		return err
+		return CheckResponse{}, err
 	}
 	if r.Start {
 		d.SaveSnippets(ctx, r.VMID)
@@ -652,6 +672,5 @@ func (d *Source) AskTarget(ctx context.Context, target string, r CheckRequest) e
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.Storages.Timeout())
 	defer cancel()
-	_, err := d.Peers.Call[struct{}](ctx, target, path, r)
-	return err
+	return d.Peers.Call[CheckResponse](ctx, target, path, r)
 }

@@ -94,7 +94,7 @@ func (a *Target) targetDeps() qemumigrate.TargetDeps {
 		Peer:    func(node string) qemumigrate.Peer { return remoteAgent{a.Peers, node} },
 		BreakConnections: func(id model.VMID, peers []netip.AddrPort) error {
 			if p := qemuvm.Of(a.Processes.Get(id)); p != nil {
-				return p.Process.BreakConnections(peers)
+				return errors.Join(p.Process.BreakConnections(peers), migratingVM{VM: p}.stopRelay())
 			}
 			return nil
 		},
@@ -307,11 +307,12 @@ func (a *Target) awaitExit(ctx context.Context, id model.VMID) bool {
 }
 
 // check returns an error if this node cannot accept a guest.
-func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (none struct{}, err error) {
-	if _, err = a.checkArrival(ctx, peer, r); err == nil && r.Start {
+func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (CheckResponse, error) {
+	_, err := a.checkArrival(ctx, peer, r)
+	if err == nil && r.Start {
 		err = a.checkStart(ctx, r)
 	}
-	return none, err
+	return CheckResponse{Relay: r.Stream.Relay}, err
 }
 
 func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) (struct{}, error) {

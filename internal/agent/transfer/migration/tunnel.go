@@ -23,7 +23,7 @@ func (q migratingVM) Accept(ctx context.Context, name, key string, hosts []strin
 	var listeners []*os.File
 	defer func() { sys.CloseAll(listeners) }()
 	for _, host := range hosts {
-		f, address, err := listenOn(ctx, host)
+		f, address, err := listenOn(ctx, net.ListenConfig{}, host)
 		if err != nil {
 			return nil, fmt.Errorf("listen for memory migration: %w", err)
 		}
@@ -33,8 +33,7 @@ func (q migratingVM) Accept(ctx context.Context, name, key string, hosts []strin
 }
 
 // listenOn returns a socket that listens on a free port of host, and its address.
-func listenOn(ctx context.Context, host string) (*os.File, string, error) {
-	var lc net.ListenConfig
+func listenOn(ctx context.Context, lc net.ListenConfig, host string) (*os.File, string, error) {
 	l, err := lc.Listen(ctx, "tcp", net.JoinHostPort(host, "0"))
 	if err != nil {
 		return nil, "", err
@@ -59,7 +58,7 @@ func (q migratingVM) tunnel(ctx context.Context, name string, o tunnel.Config, l
 		return err
 	}
 	defer files[0].Close()
-	if err := q.RunHelper(files, "agent", "tunnel"); err != nil {
+	if _, err := q.RunHelper(files, "agent", "tunnel"); err != nil {
 		return err
 	}
 	return q.GiveSocket(ctx, theirs, name)
