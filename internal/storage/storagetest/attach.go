@@ -78,6 +78,9 @@ func attachmentKind(t *testing.T, s Setup) {
 			0: storage.KindFile, fs.ModeDevice: storage.KindDevice,
 		}[info.Mode().Type()]
 	}
+	if s.FakeDevices && want.Kind == storage.KindFile {
+		want.Kind = storage.KindDevice
+	}
 	if a != want {
 		t.Errorf("got %+v, want %+v", a, want)
 	}

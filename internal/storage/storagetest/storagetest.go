@@ -50,6 +50,8 @@ type Setup struct {
 	Deactivate func(path string) error
 	// Detaches says that Detach removes the path of a volume.
 	Detaches bool
+	// FakeDevices says that the backend is simulated, and has regular files in place of block devices.
+	FakeDevices bool
 	// Parallel means that the storages from New are independent of each other.
 	Parallel bool
 	// Thick says that volumes reserve their space.

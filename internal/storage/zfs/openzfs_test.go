@@ -248,7 +248,8 @@ func openZFSDriver(t *testing.T, cfg Config) (*Driver, *openZFS) {
 
 func TestZvolsPassTheSuite(t *testing.T) {
 	storagetest.Run(t, storagetest.Setup{
-		Thick: true,
+		FakeDevices: true,
+		Thick:       true,
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
 			d, _ := openZFSDriver(t, Config{Name: "store", Pool: pool})
 			return d, nil
