@@ -15,7 +15,7 @@ func (r *results) tables() map[string]func() table {
 		"storage": r.storage, "disk sizes": r.diskSizes, "replication": r.replication, "backups": r.backups,
 		"containers": r.containers, "volumes": r.volumes, "api": r.api, "files": r.files, "store": r.store,
 		"idle": r.idle, "size": r.size, "ksm": r.ksm, "first run": r.firstRun, "networks": r.networks,
-		"vm disks": r.vmDisks,
+		"vm disks": r.vmDisks, "full memory": r.fullMemory,
 	}
 }
 
@@ -137,6 +137,16 @@ func (r *results) baseline() table {
 		of("Dirties 50 MiB/s", benchMigration, "migration-dirty-50"),
 		of("Dirties up to 200 MiB/s", benchMigration, "migration-dirty-200"),
 		of("Idle, unencrypted", fullStudy, "migration-baseline-unencrypted"))
+}
+
+func (r *results) fullMemory() table {
+	return list("Measurement",
+		r.figureRow("Random memory, unthrottled", "migration/random/unthrottled"),
+		r.figureRow("Cached files, unthrottled", "migration/files/unthrottled"),
+		r.figureRow("Random memory, 1 Gbit/s", "migration/random/gigabit"),
+		r.figureRow("Cached files, 1 Gbit/s", "migration/files/gigabit"),
+		r.figureRow("Use of the 1 Gbit/s link by random memory", "migration/link"),
+		r.figureRow("Longest downtime in these migrations", "migration/downtime"))
 }
 
 func (r *results) drain() table {

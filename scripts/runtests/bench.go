@@ -57,6 +57,9 @@ func benchAreas(src source) []area {
 	const keepOutput = `exec "$@" --output json >"$` + figure.FileVariable + rowsSuffix + `"`
 	containers.steps[0].argv = append([]string{"sh", "-c", keepOutput, "sh"}, containers.steps[0].argv...)
 	containers.collect = collectContainers
+	// `make study` runs the long series of migrations. Six pairs are the fewest that give a confidence interval.
+	migration := preset("migration", runs(6), "--only=idle,transfers,dirty-50,dirty-200,drain")
+	migration.steps = append(migration.steps, measurements("migration", 1).steps...)
 	long := measurements("long", 1)
 	long.stepsWithout = nil
 	long.steps = append(long.steps, benchmarks("large backups", backupDirs, "LargeDisk|RestoreOneFile", "1x")...)
@@ -65,9 +68,7 @@ func benchAreas(src source) []area {
 		measurements("lab", 1),
 		measurements("ha", busyLabs), // they mostly wait for timers
 		measurements("web", 1),
-		// `make study` runs the long series of migrations. Six pairs are the fewest that give a confidence interval.
-		preset("migration", runs(6), "--only=idle,transfers,dirty-50,dirty-200,drain"),
-		containers,
+		migration, containers,
 		{name: "backup", steps: benchmarks("backup benchmarks", backupDirs[:1], "^BenchmarkBackup$", "1x")},
 		onDemand(preset("storage")), onDemand(long), onDemand(measurements("stock", 1)),
 	}
@@ -81,6 +82,8 @@ func measuredArea(f testFile) string {
 	switch f.name {
 	case "measure", "measure_address", "measure_ceph", "measure_outage", "measure_scenarios":
 		return "ha"
+	case "measure_migration":
+		return "migration"
 	case "measure_targets":
 		return "long"
 	case "web_measure":

@@ -4,7 +4,9 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"os"
 	"sync"
 	"time"
 
@@ -61,6 +63,19 @@ func (d *Dirtier) Randomize() {
 	for rest := d.mem; len(rest) > 0; rest = rest[8:] {
 		binary.LittleEndian.PutUint64(rest, source.Uint64())
 	}
+}
+
+// Load fills the area from the start of a disk, bypassing the page cache.
+func (d *Dirtier) Load(disk string) error {
+	f, err := os.OpenFile(disk, os.O_RDONLY|unix.O_DIRECT, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	_, err = io.ReadFull(f, d.mem)
+	return err
 }
 
 func (d *Dirtier) resize(size int) (err error) {

@@ -168,6 +168,12 @@ func (g *Guest) setDirty(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Query().Get("random") == "true" {
 		g.dirty.Randomize()
 	}
+	if r.URL.Query().Get("load") == "true" {
+		if err := g.dirty.Load(secondDisk); err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+			return
+		}
+	}
 	g.stats(w, r)
 }
 
