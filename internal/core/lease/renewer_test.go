@@ -35,7 +35,7 @@ func (d *dialogue) step(now time.Duration, ev lease.Event, want ...lease.Action)
 }
 
 // live returns the record that boot "b" writes in an attempt sent at the given time. epoch is the counter that rises
-// each time the node is fenced.
+// each time the node is fenced. Online is the Unix time at which the node registered.
 func live(epoch uint64, sent time.Duration) model.Live {
 	return model.Live{BootID: "b", Epoch: epoch, Seq: uint64(sent / time.Microsecond), Online: 77}
 }
@@ -124,6 +124,7 @@ func TestAgentFencedInSameBootKillsGuests(t *testing.T) {
 	d.step(1*sec, lease.ReadBack{Live: lease.Fence(live(0, 0), "n2"), Revision: 4}, lease.Fenced{Epoch: 1})
 }
 
+// In the second record, node n2 has fenced the node only for guest 100 (Covers), by a storage blocklist.
 func TestRebootedNodeKeepsEpochAndKillsNoGuests(t *testing.T) {
 	for _, record := range []model.Live{
 		{BootID: "a", Epoch: 6, Seq: 99, Online: 1},

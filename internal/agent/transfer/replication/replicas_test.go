@@ -19,7 +19,8 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// slowImage is a replica in a directory whose log takes long to apply.
+// slowImage is a replica in a directory. Deleting its older snapshot merges the received changes into the image, which
+// takes long.
 type slowImage struct {
 	*agenttest.ReplicaStorage
 	started, written chan struct{}
@@ -39,7 +40,8 @@ func (s slowImage) DeleteSnapshot(ctx context.Context, _, _ string) error {
 	}
 }
 
-func TestLogIsAppliedEvenIfTheCallerStopsWaiting(t *testing.T) {
+// Keeper manages the replicas on this node. Prune deletes their old snapshots, and Lineages lists the remaining ones.
+func TestChangesAreMergedEvenIfTheCallerStopsWaiting(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	r, s := n.Member.Replication.Replicas, slowImage{k, make(chan struct{}), make(chan struct{})}
 	r.Keeper.Storages = func() (map[string]snapsync.Storage, error) {
