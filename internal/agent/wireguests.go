@@ -299,6 +299,10 @@ func (l *transferLayer) wireSyncReplication(a *Agent, timings lease.Params) {
 		Online: l.Liveness.Online, Guards: l.Protector.Guards, Timeout: timings.Lease, IdleDelay: syncrep.IdleDelay,
 		Volumes:    func(job pveconf.Replication) ([]string, []string, error) { return l.Replication.Volumes(job) },
 		HasNoDisks: func(job pveconf.Replication) bool { return l.Replication.HasNoDisks(job) },
+		Reboot: func(ctx context.Context, id model.VMID) error {
+			_, err := l.Power.Reboot(ctx, id, api.PowerRequest{})
+			return err
+		},
 	})
 }
 

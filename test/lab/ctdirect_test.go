@@ -88,13 +88,19 @@ func TestContainerWithDirectVolumesMigratesAndChangesPaths(t *testing.T) {
 	c.mustHaveData("n1")
 	r.Must("n1", "pct delsnapshot 200 one")
 
-	r.Must("n1", "replication add 200 --to n2")
-	r.Refused("n1", "replication run 200-0", "sauh ct reboot 200")
-	r.Must("n1", "ct reboot 200")
+	r.Must("n1", "ct shutdown 200")
+	r.Must("n1", "storage add dir plain --content rootdir --nodes n1 --path /var/lib")
+	r.Must("n1", "ct clone 200 201 --full --storage plain")
+	r.Must("n1", "ct snapshot 201 one")
+	r.Must("n1", "ct start 200")
+
+	r.Must("n1", "replication add 200 --to n2") // it reboots the container
+	r.Must("n1", "ha add ct:200")
 	r.Must("n1", "replication run 200-0")
+	c.mustHaveData("n1")
 	r.mustHaveDirectVolumes("n1", 200, 0)
 	c.write("replicated", 1<<20)
-	c.migrate("n1", "n2")
+	r.Must("n1", "ct migrate 200 --to n2 --restart")
 	c.mustHaveData("n2")
 	r.mustHaveDirectVolumes("n2", 200, 0)
 }

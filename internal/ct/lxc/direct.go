@@ -128,11 +128,24 @@ func (st state) kill(ctx context.Context) error {
 	if err := killCgroup(ctx, st.Cgroup); err != nil {
 		return err
 	}
-	// A process of the node may keep a file open for longer. The image then stays locked.
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	_ = awaitDetached(ctx, st.directExports()...)
+	for _, e := range st.directExports() {
+		if awaitDetached(ctx, e) != nil {
+			_ = e.withRoot(e.abandonMount) // otherwise the image stays locked, and a start says so
+		}
+	}
 	return nil
+}
+
+// abandonMount takes the image away from a file system that a process of the node still uses. That process then gets
+// errors. The loop device keeps the old file with its lock, and the image's name goes to a clone.
+func (e export) abandonMount(root *os.File) error {
+	const ext4Shutdown, afterFlush = 0x8004587d, 0
+	if err := unix.IoctlSetPointerInt(int(root.Fd()), ext4Shutdown, afterFlush); err != nil {
+		return err
+	}
+	return reflink.Replace(e.Image.Path)
 }
 
 // growImage extends the image of a direct volume to size bytes.

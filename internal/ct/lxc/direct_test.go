@@ -80,14 +80,10 @@ func wantDirect(t *testing.T, p *Process, want string) {
 	}
 }
 
-func stopAndCheck(t *testing.T, p *Process, s Spec, grace bool) {
+func stopAndCheck(t *testing.T, p *Process, s Spec) {
 	t.Helper()
-	exports, timeout := p.exports(), hangTimeout
-	if !grace {
-		timeout = 0
-	}
-	testutil.Must(t, errors.Join(p.Stop(t.Context(), timeout), p.Cleanup()))
-	wantNothingLeft(t, s, exports...)
+	testutil.Must(t, errors.Join(p.Stop(t.Context(), hangTimeout), p.Cleanup()))
+	wantNothingLeft(t, s, p.exports()...)
 }
 
 func awaitHeld(t *testing.T, p *Process, volumes int) {
@@ -120,7 +116,7 @@ func TestOnlyWritableRawVolumesOnXFSAreDirect(t *testing.T) {
 	testutil.Must(t, err)
 	wantDirect(t, p, "rootfs mp0 mp4")
 	testutil.Must(t, errors.Join(p.FreezeFilesystems(t.Context()), p.ThawFilesystems(t.Context())))
-	stopAndCheck(t, p, s, true)
+	stopAndCheck(t, p, s)
 
 	replicated := WithBeforeMount(t.Context(), func(context.Context, Daemon) error { return nil })
 	testutil.Must(t, guestCgroup(s).Create())
@@ -128,19 +124,22 @@ func TestOnlyWritableRawVolumesOnXFSAreDirect(t *testing.T) {
 	testutil.Must(t, p.AddMount(t.Context(), x.take(newVolume(t, "mp5", "/e"))))
 	wantDirect(t, p, "")
 	wantOutput(t, p, "cat /data/file", "one")
-	stopAndCheck(t, p, s, true)
+	stopAndCheck(t, p, s)
 }
 
-func TestADirectVolumeStaysLockedWhileTheKernelCanWriteIt(t *testing.T) {
+func TestAFileThatTheNodeKeepsOpenCannotChangeAStoppedContainer(t *testing.T) {
 	s, _ := newDirectSpec(t)
 	p := start(t, s)
 	open := testutil.Value(os.Create(p.volumePath("mp0") + "/file"))(t)
+	defer open.Close()
+	testutil.Value(open.WriteString("early"))(t)
 	testutil.Must(t, errors.Join(p.Stop(t.Context(), 0), p.Cleanup()))
-	_, err := tryStart(t, s)
-	testutil.WantErrorWith(t, err, storage.ErrInUse, "mp0.raw is in use")
-	testutil.Value(open.WriteString("late"))(t)
-	testutil.Must(t, errors.Join(open.Close(), awaitDetached(t.Context(), p.exports()...)))
-	wantOutput(t, start(t, s), "cat /data/file", "late")
+	p = start(t, s)
+	if _, err := open.WriteString(" and late"); errors.Join(err, open.Sync()) == nil {
+		t.Error("a write to the abandoned file system was acknowledged")
+	}
+	wantDirect(t, p, "rootfs mp0")
+	wantOutput(t, p, "cat /data/file", "early")
 }
 
 func TestADirectVolumeGrows(t *testing.T) {
@@ -191,19 +190,24 @@ func openDir(t *testing.T, path string) *os.File {
 
 func TestAContainerThatWaitsForSpaceCanBeStopped(t *testing.T) {
 	s, x := newDirectSpec(t)
-	for i, grace := range []bool{true, false} {
+	for i, stop := range []func(*Process) error{
+		func(p *Process) error { return p.Shutdown(t.Context(), hangTimeout) },
+		func(p *Process) error { return p.Stop(t.Context(), hangTimeout) },
+		func(p *Process) error { return p.Stop(t.Context(), 0) },
+	} {
 		p := start(t, s)
 		wantDirect(t, p, "rootfs mp0")
 		wantOutput(t, p, fmt.Sprintf("echo %d > /data/unsynced", i), "")
 		makeRoom := x.leave(volumeserver.Reserve / 2)
 		awaitHeld(t, p, 2)
 		wantOutput(t, p, "(touch /data/blocked </dev/null >/dev/null 2>&1 &)", "")
-		stopAndCheck(t, p, s, grace)
+		testutil.Must(t, errors.Join(stop(p), p.Cleanup()))
+		wantNothingLeft(t, s, p.exports()...)
 
 		p = start(t, s)
 		wantDirect(t, p, "")
 		wantOutput(t, p, "cat /data/unsynced && rm /data/unsynced", strconv.Itoa(i))
-		stopAndCheck(t, p, s, true)
+		stopAndCheck(t, p, s)
 		makeRoom()
 	}
 }
@@ -222,7 +226,7 @@ func TestADirectVolumeThatIsNotFrozenInTimeIsAsAfterAPowerCut(t *testing.T) {
 	}
 	testutil.Must(t, unix.Kill(p.state.Server.PID, unix.SIGCONT))
 	makeRoom()
-	stopAndCheck(t, p, s, true)
+	stopAndCheck(t, p, s)
 	readVolume(t, s.Mounts[1], "old") // it replays the journal
 	testutil.Must(t, Check(t.Context(), t.TempDir(), s.Mounts[1].Image))
 	wantOutput(t, start(t, s), "md5sum < /data/old", sum)

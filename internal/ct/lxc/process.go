@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ct/volumeserver"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/host/wait"
 	"sauh.dev/sauh/internal/vm/qmp"
@@ -242,6 +243,9 @@ func (p *Process) signalUntil(ctx context.Context, done <-chan struct{}) error {
 	}
 	if err := p.ThawFilesystems(ctx); err != nil {
 		return err
+	}
+	for _, e := range p.current().directExports() { // without that, the shutdown may time out
+		_ = volumeserver.UseReserve(ctx, s.serverSocket(), s.serverVolume(e))
 	}
 	tick := time.NewTicker(250 * time.Millisecond)
 	defer tick.Stop()

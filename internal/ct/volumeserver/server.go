@@ -18,6 +18,7 @@ import (
 	"os"
 	"strconv"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -64,6 +65,7 @@ type request struct {
 	Volume
 	// At most one of these is set. With none, the request is that of Add.
 	Remove        bool
+	UseReserve    bool    `json:",omitempty"`
 	Watch         *Direct `json:",omitempty"`
 	Compare, Keep *Clone  `json:",omitempty"`
 }
@@ -166,12 +168,14 @@ func (s *server) execute(r request) (result any, err error) {
 		if direct, err = watch(r.Volume, *r.Watch); err == nil {
 			s.direct.Store(r.Volume, direct)
 		}
-	case (r.Compare != nil || r.Keep != nil) && !isDirect:
+	case (r.Compare != nil || r.Keep != nil || r.UseReserve) && !isDirect:
 		err = errors.New("the volume is no longer mounted")
 	case r.Compare != nil:
 		result, err = direct.bases.compare(*r.Compare)
 	case r.Keep != nil:
 		err = direct.keep(*r.Keep)
+	case r.UseReserve:
+		direct.shutdown.Store(new(time.Now()))
 	case r.Remove && isDirect:
 		direct.stop()
 		s.direct.Delete(r.Volume)

@@ -23,6 +23,8 @@ const (
 	// Reserve is the free space, in bytes, below which a direct volume stays frozen. It covers what other programs
 	// write during the flush.
 	Reserve = 1 << 30
+	// A container that shuts down may use all but lastReserve, for shutdownTime.
+	lastReserve, shutdownTime = Reserve / 8, 5 * time.Minute
 	// thawMargin keeps a volume from being thawed and frozen in quick succession.
 	thawMargin = 64 << 20
 	// maxFillRate, in bytes per second, sets the interval between two checks: they must notice the fastest writer.
@@ -55,6 +57,11 @@ func Watch(ctx context.Context, socket string, v Volume, d Direct) error {
 	return send(ctx, socket, request{Volume: v, Watch: &d}, nil)
 }
 
+// UseReserve lets a direct volume use most of [Reserve] for some minutes, so that its container can shut down.
+func UseReserve(ctx context.Context, socket string, v Volume) error {
+	return send(ctx, socket, request{Volume: v, UseReserve: true}, nil)
+}
+
 // Frozen reports whether the server has frozen a direct volume. If it was killed since, the caller must thaw it.
 func (v Volume) Frozen() bool {
 	_, err := os.Stat(v.frozenMarker())
@@ -72,7 +79,12 @@ type directVolume struct {
 	bases bases
 	// extentLimit is the number of extents above which the bases are dropped.
 	extentLimit atomic.Int64
-	cancel      context.CancelFunc
+	// shutdown is the time of the last [UseReserve], or nil.
+	shutdown atomic.Pointer[time.Time]
+	// otherDirty is the part of the container's dirty page cache that the last flush has left, in bytes. It belongs to
+	// other file systems.
+	otherDirty int64
+	cancel     context.CancelFunc
 	// ended is closed when the file system is thawed and released.
 	ended chan struct{}
 }
@@ -102,6 +114,13 @@ func (w *directVolume) keep(c Clone) error {
 	return w.bases.keep(c)
 }
 
+func (w *directVolume) reserve() int64 {
+	if since := w.shutdown.Load(); since != nil && time.Since(*since) < shutdownTime {
+		return lastReserve
+	}
+	return Reserve
+}
+
 func (w *directVolume) stop() {
 	w.cancel()
 	<-w.ended
@@ -113,7 +132,7 @@ func (w *directVolume) check(ctx context.Context) time.Duration {
 	if free < 2*Reserve || int64(reflink.Extents(w.Image)) > w.extentLimit.Load() {
 		w.bases.drop()
 	}
-	headroom := free - Reserve - w.unwritten()
+	headroom := free - w.reserve() - w.unwritten()
 	if headroom < 0 {
 		_ = w.freeze(ctx) // it fails if a backup or a snapshot has the volume frozen, and is repeated
 	}
@@ -133,12 +152,19 @@ func (w *directVolume) free() int64 {
 func (w *directVolume) unwritten() int64 {
 	const blockSize, sectorSize = 4096, 512
 	device := filepath.Base(w.Loop)
-	stat := readText(w.Cgroup, "memory.stat")
-	dirty := numberAfter(stat, "\nfile_dirty ") + numberAfter(stat, "\nfile_writeback ")
+	dirty := w.dirty()
+	w.otherDirty = min(w.otherDirty, dirty)
+	dirty -= w.otherDirty
 	// New data is also counted by ext4, even if a process outside the container has written it.
 	added := numberAfter(readText("/sys/fs/ext4", device, "delayed_allocation_blocks"), "") * blockSize
 	size := numberAfter(readText("/sys/block", device, "size"), "") * sectorSize
 	return min(added+copyOnWriteFactor*max(dirty-added, 0), size)
+}
+
+// dirty returns the size of the container's dirty page cache.
+func (w *directVolume) dirty() int64 {
+	stat := readText(w.Cgroup, "memory.stat")
+	return numberAfter(stat, "\nfile_dirty ") + numberAfter(stat, "\nfile_writeback ")
 }
 
 // readText returns "" for a file that cannot be read.
@@ -172,9 +198,10 @@ func (w *directVolume) freeze(ctx context.Context) error {
 	if err := unix.IoctlSetInt(int(w.root.Fd()), FreezeIoctl, 0); err != nil {
 		return err
 	}
-	if w.free() < Reserve {
+	w.otherDirty = w.dirty()
+	if w.free() < w.reserve() {
 		held := w.held.hold(nil, Failure{Reason: "less than 1 GiB is free", NoSpace: true})
-		for w.free() < Reserve+thawMargin && wait.Sleep(ctx, maxInterval/4) {
+		for w.free() < w.reserve()+thawMargin && wait.Sleep(ctx, maxInterval/4) {
 			w.bases.drop()
 		}
 		w.held.release(held)

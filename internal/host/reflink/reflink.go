@@ -83,6 +83,31 @@ func Update(clone *os.File, path string) ([]Range, error) {
 	return ranges, nil
 }
 
+// Replace puts a clone in the place of a file that is not being written, so that those who have the file open no longer
+// affect what is at its path.
+func Replace(path string) error {
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	clone, err := Clone(path)
+	if err != nil {
+		return err
+	}
+	defer clone.Close()
+	// The next call removes this name if a crash leaves it.
+	temporary := filepath.Join(filepath.Dir(path), "."+filepath.Base(path)+".new")
+	_ = os.Remove(temporary)
+	err = errors.Join(clone.Chmod(info.Mode().Perm()), sys.SameOwner(clone, info), clone.Sync())
+	if err == nil {
+		err = unix.Linkat(unix.AT_FDCWD, Path(clone), unix.AT_FDCWD, temporary, unix.AT_SYMLINK_FOLLOW)
+	}
+	if err != nil {
+		return err
+	}
+	return os.Rename(temporary, path) // XFS commits it before any later fsync of the file
+}
+
 // Grain is the unit of the ranges that [Update] returns, in bytes: the largest block size of XFS.
 const Grain = 64 << 10
 

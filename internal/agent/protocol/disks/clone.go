@@ -317,7 +317,7 @@ func (s *Service) cloneDisk(
 		})
 		return v, err
 	}
-	a.Format, a.Size = s.formatOn(d.disk, r.Storage, r.Format, logf), minSize(d.key)
+	a.Format, a.Size = s.formatOn(ctx, d.disk, r.Storage, r.Format, logf), minSize(d.key)
 	return s.copyVolume(ctx, d.volume, r.Snapshot, r.Storage, a)
 }
 

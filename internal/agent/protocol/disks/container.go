@@ -227,3 +227,20 @@ func (s *Service) checkCloneSource(id model.VMID, from *pveconf.Guest, r CloneRe
 	}
 	return err
 }
+
+// PrefersRaw reports whether a storage's container volumes should be raw files: they have snapshots and clones by
+// reflink there, and the kernel can access them directly. drv may be nil.
+func PrefersRaw(ctx context.Context, drv storage.Driver) bool {
+	files, ok := drv.(interface{ ClonesByReflink(context.Context) bool })
+	return ok && files.ClonesByReflink(ctx)
+}
+
+// losesSnapshots reports whether a raw copy of a container's volume could have no snapshots, although the volume can,
+// and so could a qcow2 copy.
+func (s *Service) losesSnapshots(ctx context.Context, d disk, to storage.Driver) bool {
+	from, _ := s.Storage(storageOf(d.volume)) // the copy reports an error
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	return pveconf.IsMountKey(d.key) && storage.FormatOn(to, storage.QCOW2) == storage.QCOW2 &&
+		PrefersRaw(ctx, from) && !PrefersRaw(ctx, to)
+}

@@ -41,7 +41,7 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) error {
 	targets := make([]string, len(all))
 	for i, d := range all {
 		a := storage.Allocation{
-			VMID: c.NewID, Name: c.name, Format: s.formatOn(d, c.Storage, c.Format, c.logf), Size: minSize(d.key),
+			VMID: c.NewID, Name: c.name, Format: s.formatOn(ctx, d, c.Storage, c.Format, c.logf), Size: minSize(d.key),
 		}
 		v, err := s.allocateLike(ctx, d.volume, c.Storage, a)
 		if err == nil {

@@ -112,7 +112,7 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 		return err
 	}
 	defer unreserve()
-	a := storage.Allocation{VMID: id, Format: s.formatOn(d, r.Storage, r.Format, logf)}
+	a := storage.Allocation{VMID: id, Format: s.formatOn(ctx, d, r.Storage, r.Format, logf)}
 	if p := vmOf(h); p != nil && hasOpen(h, d) {
 		return s.moveLive(ctx, id, p, d, r, a, logf)
 	}
@@ -169,12 +169,15 @@ func (s *Service) createAsUnused(
 
 // formatOn returns the requested format of a disk's copy on a storage, "" for the disk's own. As in Proxmox VE, a
 // format that the storage does not support is replaced by its default, with a warning.
-func (s *Service) formatOn(d disk, to string, want storage.Format, logf Logf) storage.Format {
+func (s *Service) formatOn(ctx context.Context, d disk, to string, want storage.Format, logf Logf) storage.Format {
 	if d.key == tpmState {
 		return storage.Raw // swtpm reads no other format
 	}
 	to = cmp.Or(to, storageOf(d.volume))
 	drv, err := s.Storage(to)
+	if err == nil && want == "" && s.losesSnapshots(ctx, d, drv) {
+		return storage.QCOW2
+	}
 	if err != nil || want == "" || storage.FormatOn(drv, want) == want {
 		return want
 	}

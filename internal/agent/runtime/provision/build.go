@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/guests/lifecycle"
 	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/agent/runtime/lxcct"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/access"
@@ -265,10 +266,9 @@ func (c *Creator) CanLink(ctx context.Context, name string, kind model.GuestKind
 	}
 	drv, _ := set.Driver(name) // nil after an error
 	if !c.Storages.Shared(name) {
-		files, ok := drv.(interface{ ClonesByReflink(context.Context) bool })
 		ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 		defer cancel()
-		return kind == model.CT && ok && files.ClonesByReflink(ctx)
+		return kind == model.CT && disks.PrefersRaw(ctx, drv)
 	}
 	if _, ok := drv.(storage.Cloner); !ok || !holdsFormat(drv, storage.QCOW2) {
 		return ok

@@ -7,10 +7,10 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/host/reflink"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -35,16 +35,11 @@ func (c *Creator) FormatLike(conf *pveconf.Guest, key string) string {
 
 // mountsDirectly reports whether the kernel can mount raw container volumes of a storage, which then have snapshots.
 func (c *Creator) mountsDirectly(name string) bool {
-	set, _ := c.Storages.Cached() // without storages, the allocation fails
-	i := slices.IndexFunc(set.All, func(s pveconf.Storage) bool { return s.ID == name && s.Type == "dir" && !s.Shared })
-	if i < 0 {
-		return false
-	}
+	set, _ := c.Storages.Cached() // without storages, there is no driver
+	drv, _ := set.Driver(name)
 	ctx, cancel := context.WithTimeout(context.Background(), set.Timeout())
 	defer cancel()
-	supported, _ := storage.CallOrAbandon(ctx, func() (bool, error) { return reflink.Supported(set.All[i].Path), nil },
-		func(err error) error { return err })
-	return supported
+	return disks.PrefersRaw(ctx, drv)
 }
 
 // ContainerFormat resolves a value of [api.CreateGuestRequest.Format] for a storage; "" is the storage's default.

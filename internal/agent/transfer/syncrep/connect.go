@@ -54,6 +54,9 @@ func (s *session) connect(ctx context.Context) error {
 			return err
 		}
 	}
+	if err := s.rebootIfDirect(ctx); err != nil {
+		return err
+	}
 	for !s.link.has(s.volumes) {
 		err := s.withGuestLock(s.id, func() error { return s.attach(ctx, s.link, s.volumes, s.keys) })
 		if err == nil {

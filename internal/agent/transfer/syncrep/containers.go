@@ -1,7 +1,12 @@
 package syncrep
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -9,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/lxc"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/wait"
 )
 
 // Containers wraps the container runtime so that paused starts call BeforeMount. A container writes to its volumes
@@ -47,4 +53,31 @@ type pausedPlan struct {
 
 func (p pausedPlan) Start(ctx context.Context, group sys.Cgroup, log guest.Logf) (*guest.Process, error) {
 	return p.Plan.Start(lxc.WithBeforeMount(ctx, p.beforeMount), group, log)
+}
+
+// rebootIfDirect reboots a container if the job has one of its direct volumes, whose writes bypass the storage daemon.
+// The next start has none. It returns nil only if no reboot is needed, and otherwise waits for the shutdown, which ends
+// the session.
+func (s *session) rebootIfDirect(ctx context.Context) error {
+	ct := s.link.guest.ct
+	if ct == nil || !slices.ContainsFunc(ct.Spec().Mounts, func(m lxc.Mount) bool {
+		return m.Direct && slices.Contains(s.keys, m.Key)
+	}) {
+		return nil
+	}
+	err := errors.New("it has not shut down")
+	if !s.link.rebooted {
+		const lockTimeout, shutdownTimeout = 10 * time.Second, 3 * time.Minute
+		var failed error
+		wait.Retry(ctx, lockTimeout, pollInterval, func() (again bool) {
+			failed = s.Reboot(ctx, s.id)
+			return errors.Is(failed, model.ErrBusy)
+		})
+		if s.link.rebooted = failed == nil; s.link.rebooted {
+			s.logf(s.id, "rebooting the container, so that its volumes can be replicated")
+			wait.Sleep(ctx, shutdownTimeout)
+		}
+		err = cmp.Or(failed, err)
+	}
+	return fmt.Errorf("the container must restart before its volumes can be replicated, but %v; stop and start it", err)
 }

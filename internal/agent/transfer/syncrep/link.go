@@ -43,6 +43,8 @@ type link struct {
 	// acknowledged none of the process's writes. A running session owns both fields.
 	attached      []disk
 	noWritesAcked bool
+	// rebooted is set once a session has asked for the reboot of a container with direct volumes.
+	rebooted bool
 
 	// diverged is set when a write has failed on the local disk but may have reached the replica. The base bitmaps (see
 	// basePrefix) mark its blocks.

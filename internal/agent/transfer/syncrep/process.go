@@ -139,8 +139,7 @@ func (p process) mounts() (all []disk) {
 			Quorum: block.Quorum{Disk: m.Key, Exported: m.Node(), Node: lxc.ImageNode(m.Key)},
 		}
 		if m.Direct {
-			one.unsuitable = fmt.Errorf("the container has mounted it without replication; restart it with "+
-				"`sauh ct reboot %s`", p.id)
+			one.unsuitable = errRestart
 		}
 		all = append(all, one)
 	}

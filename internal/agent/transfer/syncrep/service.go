@@ -72,6 +72,8 @@ type Deps struct {
 	Volumes func(pveconf.Replication) (volumes, keys []string, err error)
 	// HasNoDisks reports whether a job has no disks.
 	HasNoDisks func(pveconf.Replication) bool
+	// Reboot starts the task that shuts a guest down and starts it again.
+	Reboot func(context.Context, model.VMID) error
 }
 
 // Service is both sides of synchronous replication on one node.
