@@ -327,9 +327,9 @@ func (r *results) size() table {
 			"verdict/CPU"),
 		r.figureRow("CPU of a non-voter, 32 nodes against 8", "size/growth of CPU"),
 		r.figureRow("Creating the last 300 of 3,000 guests, against the first", "creation/elapsed time"),
-		ratio("HA: evaluate all guests", "BenchmarkLook/healthy"),
-		ratio("HA: the same with a node in maintenance", "BenchmarkLook/maintenance"),
-		ratio("HA: the same with 1,000 rules and rebalancing", "BenchmarkLook/rules"),
+		ratio("HA: evaluate all guests", "BenchmarkManagerStep/healthy"),
+		ratio("HA: the same with a node in maintenance", "BenchmarkManagerStep/maintenance"),
+		ratio("HA: the same with 1,000 rules and rebalancing", "BenchmarkManagerStep/rules"),
 		ratio("HA: build the placement model", "BenchmarkAssessment"),
 		ratio("HA: recover from the loss of 40 nodes", "BenchmarkRackDies"))
 }

@@ -77,7 +77,8 @@ func refuseLinks(t *testing.T, b testbed) {
 	t.Helper()
 	script := fmt.Sprintf("#!/bin/sh\nfor a; do test -L \"${a#backend-uri=file://}\" && "+
 		"echo 'swtpm: Could not open file' >&2 && exit 1; done\nPATH='%s' exec swtpm \"$@\"\n", os.Getenv("PATH"))
-	testutil.Must(t, os.WriteFile(filepath.Join(b.runDir, Emulator), []byte(script), 0o755)) //nolint:gosec // a program
+	//nolint:gosec // a program
+	testutil.Must(t, os.WriteFile(filepath.Join(b.runDir, TPMEmulator), []byte(script), 0o755))
 	t.Setenv("PATH", b.runDir+":"+os.Getenv("PATH"))
 }
 

@@ -45,10 +45,11 @@ type state struct {
 	Spec  Spec  `json:"spec"`
 	Facts Facts `json:"facts"`
 	// Changing is the device that was being changed when the state was written; see Reconcile.
-	Changing string  `json:"changing,omitempty"`
-	Move     *Move   `json:"move,omitempty"`
-	Capture  Capture `json:"capture,omitzero"`
-	// LimitPaused is set while the guest is paused for a disk's first I/O limit.
+	Changing string `json:"changing,omitempty"`
+	// Move is a disk move in progress, and Capture a point-in-time view of the disks for a backup or a clone.
+	Move    *Move   `json:"move,omitempty"`
+	Capture Capture `json:"capture,omitzero"`
+	// LimitPaused is set while the guest is paused so that an unthrottled disk can get an I/O limit safely.
 	LimitPaused bool `json:"limit_paused,omitempty"`
 }
 
@@ -143,8 +144,8 @@ func CheckFiles(s Spec) error {
 	if _, err := os.Stat(s.Firmware); s.Firmware != "" && err != nil {
 		return s.missingFirmware()
 	}
-	if _, err := exec.LookPath(Emulator); s.hasDisk(tpmState) && err != nil {
-		return noEmulator(s.VMID)
+	if _, err := exec.LookPath(TPMEmulator); s.hasDisk(tpmState) && err != nil {
+		return noTPMEmulator(s.VMID)
 	}
 	for _, d := range s.Disks {
 		if isRemote(d.Path) && d.TPM != "" {

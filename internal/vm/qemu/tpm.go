@@ -26,8 +26,8 @@ import (
 // In a live migration, QEMU sends the TPM state with the memory, and the target's TPM writes it before ownership
 // changes. The target therefore gets a new volume: if the migration fails, the source's later writes are intact.
 
-// Emulator is the name of the TPM emulator, which is looked up in PATH.
-const Emulator = "swtpm"
+// TPMEmulator is the name of the TPM emulator, which is looked up in PATH.
+const TPMEmulator = "swtpm"
 
 const (
 	tpmSocket = "tpm-socket"
@@ -81,9 +81,9 @@ func startTPM(
 	if !ok {
 		return nil, nil
 	}
-	binary, err := exec.LookPath(Emulator)
+	binary, err := exec.LookPath(TPMEmulator)
 	if err != nil {
-		return nil, noEmulator(s.VMID)
+		return nil, noTPMEmulator(s.VMID)
 	}
 	state, err := sys.OpenDisk(ctx, d.Path, os.O_RDWR)
 	if err != nil {
@@ -118,7 +118,7 @@ func startTPM(
 		}
 		files[1] = nil // the storage daemon has the volume
 	} else if dir, err = privateDevice(state, s.User); err != nil {
-		return nil, fmt.Errorf("%s of guest %s: create a device node for %s: %w", tpmState, s.VMID, Emulator, err)
+		return nil, fmt.Errorf("%s of guest %s: create a device node for %s: %w", tpmState, s.VMID, TPMEmulator, err)
 	}
 	if dir != nil {
 		defer dir.Close()
@@ -194,12 +194,12 @@ func explainTPM(s Spec, output, profiles string) error {
 		return nil
 	}
 	for line := range strings.Lines(output) {
-		if line = strings.TrimSpace(line); strings.HasPrefix(line, Emulator+": ") && !isTPMNoise(line) {
+		if line = strings.TrimSpace(line); strings.HasPrefix(line, TPMEmulator+": ") && !isTPMNoise(line) {
 			reason = line // the first is the cause
 			break
 		}
 	}
-	if strings.Contains(profiles, Emulator+" (enforce)") {
+	if strings.Contains(profiles, TPMEmulator+" (enforce)") {
 		reason += "; an AppArmor profile restricts swtpm to libvirt's directories: disable it with " +
 			"`ln -s /etc/apparmor.d/usr.bin.swtpm /etc/apparmor.d/disable/ && " +
 			"apparmor_parser -R /etc/apparmor.d/usr.bin.swtpm`"
@@ -209,9 +209,9 @@ func explainTPM(s Spec, output, profiles string) error {
 
 // CheckEmulator returns an error if swtpm is not installed.
 func CheckEmulator() error {
-	if _, err := exec.LookPath(Emulator); err != nil {
+	if _, err := exec.LookPath(TPMEmulator); err != nil {
 		return model.Errorf(model.ErrUnavailable,
-			"%s, which the guest's TPM requires, is not installed: install the swtpm package on that node", Emulator)
+			"%s, which the guest's TPM requires, is not installed: install the swtpm package on that node", TPMEmulator)
 	}
 	return nil
 }
@@ -227,10 +227,10 @@ func CheckStorage(key, name string, d storage.Driver) error {
 	return nil
 }
 
-func noEmulator(id model.VMID) error {
+func noTPMEmulator(id model.VMID) error {
 	return model.Errorf(model.ErrUnavailable,
 		"%s, which the TPM of guest %s requires, is not installed on this node: install the swtpm package",
-		Emulator, id)
+		TPMEmulator, id)
 }
 
 // stopHelpers waits until the helpers of an exited QEMU, such as the TPM and the post-copy tunnel, have exited too. It
@@ -255,6 +255,6 @@ func (p *Process) stopHelpers() {
 
 // isTPMNoise reports whether line is one that swtpm prints on a normal start or exit.
 func isTPMNoise(line string) bool {
-	return strings.HasPrefix(line, Emulator+": ") &&
+	return strings.HasPrefix(line, TPMEmulator+": ") &&
 		(strings.HasSuffix(line, "disconnected") || strings.HasSuffix(line, "as new linear NVRAM store"))
 }

@@ -20,7 +20,7 @@ import (
 // withTPM is a guest whose TPM has its state in a file of 4 MiB with a comma in its name.
 func (b testbed) withTPM(t *testing.T, id model.VMID) Spec {
 	t.Helper()
-	if _, err := exec.LookPath(Emulator); err != nil {
+	if _, err := exec.LookPath(TPMEmulator); err != nil {
 		t.Skip("needs the package swtpm")
 	}
 	path := filepath.Join(b.runDir, "a,state.raw")
@@ -43,7 +43,7 @@ func emulator(t *testing.T, p *Process) int {
 	}
 	for _, pid := range pids {
 		if name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); err == nil &&
-			strings.TrimSpace(string(name)) == Emulator {
+			strings.TrimSpace(string(name)) == TPMEmulator {
 			return pid
 		}
 	}

@@ -111,7 +111,7 @@ func canHaveEFI(g *guest) bool {
 }
 
 func canHaveTPM(g *guest) bool {
-	_, err := exec.LookPath(qemu.Emulator)
+	_, err := exec.LookPath(qemu.TPMEmulator)
 	return g.isVM() && err == nil
 }
 

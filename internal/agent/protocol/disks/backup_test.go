@@ -378,8 +378,8 @@ func TestScratchVolumesAreDeletedAfterAPowerLoss(t *testing.T) {
 func TestACaptureIncludesTheFirmwareVariablesAndTheTPM(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
 	b := newFixture(t)
-	if _, err := exec.LookPath(qemu.Emulator); err != nil {
-		t.Skip("needs " + qemu.Emulator)
+	if _, err := exec.LookPath(qemu.TPMEmulator); err != nil {
+		t.Skip("needs " + qemu.TPMEmulator)
 	}
 	b.guest(100, storage.Raw)
 	allocate := func(size int64) string {
