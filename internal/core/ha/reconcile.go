@@ -183,9 +183,9 @@ func (w *Worker) nextAction(o *outbox, g Guest, state pveconf.HAState, prot Prot
 		return ReleaseGuest{g.VMID, prot.Revision, "the guest is tied to this node because " + g.Local, g.Kind}
 	case !g.tied() && prot.Node != w.self && w.protectedElsewhere(prot):
 		return nil // the other node's worker must release it first
-	case !g.tied() && prot.Node != w.self:
+	case !g.tied() && prot.Node != w.self && p.Unfenceable == "":
 		return RegisterGuest{g.VMID, w.self, prot.Revision, g.Revision, false, "the guest is an HA resource", g.Kind}
-	case !g.tied() && runs && !p.Guarded:
+	case !g.tied() && prot.Node == w.self && runs && !p.Guarded:
 		why := "the guest is recorded as guarded, but the guard does not have it"
 		return RegisterGuest{g.VMID, w.self, prot.Revision, g.Revision, true, why, g.Kind}
 	case w.blockedByError(st, state):

@@ -29,7 +29,8 @@ func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 func (w *Worker) registering(g Guest, t guestState) bool {
 	// The protection record names the node with whose guard the guest is registered.
 	prot := w.view.Protected[g.VMID]
-	return !g.tied() && prot.Node != w.self && !w.protectedElsewhere(prot) && t.message == ""
+	return !g.tied() && prot.Node != w.self && !w.protectedElsewhere(prot) && t.message == "" &&
+		w.view.Processes[g.VMID].Unfenceable == ""
 }
 
 // moveFailure returns why the move that the status requests has failed, or "".
@@ -128,6 +129,9 @@ func (w *Worker) reason(o *outbox, g Guest, t guestState, st Status, old StatusR
 	case st.State == StatusStarted && old.Node == w.self && old.MoveFailures > 0 &&
 		(old.State == StatusStarted || old.State == StatusStarting):
 		return old.Reason // why the move failed
+	}
+	if why := w.view.Processes[g.VMID].Unfenceable; why != "" {
+		return "fencing cannot stop all writes, because " + why + ": " + UnfenceableRemedy
 	}
 	return ""
 }

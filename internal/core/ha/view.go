@@ -242,7 +242,13 @@ type Process struct {
 	AgentReady bool
 	// Fault is the fault detected in a running guest, or "".
 	Fault GuestFault
+	// Unfenceable is why fencing could not stop the process's writes, or "". Such a guest gets no protection record,
+	// but keeps one that it has.
+	Unfenceable string
 }
+
+// UnfenceableRemedy ends the reason in the status of a guest whose process is unfenceable.
+const UnfenceableRemedy = "restart or migrate the guest"
 
 // ProcessState is the state of a guest process.
 type ProcessState int

@@ -403,6 +403,31 @@ func TestWorkerRegistersRunningGuestWithGuard(t *testing.T) {
 	d.view("register vm:100 [prot 77 conf 100] written false")
 }
 
+func TestWorkerReportsAnUnfenceableGuestInsteadOfProtectingIt(t *testing.T) {
+	d := newWorkerDialogue(t)
+	d.statuses = true
+	d.guest(100, pveconf.HAStarted)
+	delete(d.v.Protected, 100)
+	d.v.Processes[100] = ha.Process{Unfenceable: "scsi0 uses io_uring"}
+	d.view("status vm:100 started on n1")
+	d.reason("status", "vm:100 is started: fencing cannot stop all writes, because scsi0 uses io_uring: "+
+		"restart or migrate the guest")
+}
+
+func TestWorkerStopsAndMigratesUnfenceableGuestsAndKeepsTheirProtection(t *testing.T) {
+	d := newWorkerDialogue(t)
+	d.guest(100, pveconf.HAStopped)
+	d.guest(101, pveconf.HAStarted)
+	d.guest(102, pveconf.HAStarted)
+	delete(d.v.Protected, 100)
+	delete(d.v.Protected, 101)
+	for _, g := range d.v.Guests {
+		d.v.Processes[g.VMID] = ha.Process{Unfenceable: "scsi0 uses io_uring"}
+	}
+	d.v.Members, d.v.Statuses[101] = map[string]int64{"n1": 1, "n2": 2}, status(ha.StatusMigrate, "n1", "n2")
+	d.view("stop vm:100", "migrate vm:101 to n2", "register vm:102 [prot 202 conf 102] written true")
+}
+
 func TestWorkerReregistersGuestUnknownToGuard(t *testing.T) {
 	d := newWorkerDialogue(t)
 	d.guest(100, pveconf.HAStarted)

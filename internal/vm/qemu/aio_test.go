@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -70,6 +71,7 @@ func TestAIOModeFollowsImageStorageAndNode(t *testing.T) {
 		{file, resetStorage, true, ",aio=io_uring", aioThreads},
 		{file, resetStorage, true, ",aio=native", aioNative},
 		{file, frozenStorage, true, ",aio=native", aioThreads},
+		{"/dev/zvol/tank/a", localStorage, true, "", aioIOUring},
 		{device, localStorage, false, "", aioNative},
 		{device, localStorage, true, ",aio=io_uring", aioIOUring},
 		{device, localStorage, true, ",shared=1", aioThreads},
@@ -93,26 +95,57 @@ func TestAIOModeFollowsImageStorageAndNode(t *testing.T) {
 	}
 }
 
+func TestOnlyVolumesInAThinPoolAreThin(t *testing.T) {
+	dir := t.TempDir()
+	for below, want := range map[string]bool{"LVM-abc-tpool": true, "LVM-abc-real": false, "mpath-36": false} {
+		device, link := filepath.Join(dir, "dm-"+below), filepath.Join(dir, "volume-"+below)
+		dm := filepath.Join(device, "slaves/dm-0/dm")
+		testutil.Must(t, errors.Join(os.MkdirAll(dm, 0o700), os.Symlink(device, link),
+			os.WriteFile(filepath.Join(dm, "uuid"), []byte(below+"\n"), 0o600)))
+		if got := isThinVolume(dir, link); got != want {
+			t.Errorf("a volume on %s: got %v, want %v", below, got, want)
+		}
+	}
+}
+
 func TestAnOpenImageKeepsItsAIOMode(t *testing.T) {
-	r := oneImage{path: "/dev/vg/a"}
-	running := r.spec(t, "")
-	older := r.spec(t, "") // as the previous release starts it
-	older.Disks[0].DefaultAIO = ""
+	host := Host{IOURing: true}
+	thick, zvol := oneImage{path: "/dev/vg/a", host: host}, oneImage{path: "/dev/zvol/tank/a", host: host}
+	local := oneImage{path: "/images/a.raw", host: host}
+	shared := oneImage{path: local.path, features: resetStorage, host: host}
+	drive := func(options string) pveconf.Disk {
+		return testutil.Value(pveconf.ParseGuest([]byte("virtio0: nas:100/a" + options + "\n")))(t).Drives()[0]
+	}
 	for _, c := range []struct {
-		s       Spec
-		options string
-		want    ChangeMethod
+		opened, now oneImage
+		older       bool // started by the previous release, which had no default mode
+		old, next   string
+		want        ChangeMethod
+		reason      string // it overrides ChangeMethod
 	}{
-		{running, "", NoChange},
-		{running, ",discard=on", InPlace},
-		{running, ",aio=threads", Restart},
-		{running, ",cache=writeback", Restart},
-		{older, "", NoChange},
-		{older, ",discard=on", InPlace},
-		{older, ",aio=native", Restart},
+		{thick, thick, false, "", "", NoChange, ""},
+		{thick, thick, false, "", ",discard=on", InPlace, ""},
+		{thick, thick, false, "", ",aio=native", InPlace, ""},
+		{thick, thick, false, "", ",aio=threads", Restart, "aio=native, which can change only at start"},
+		{thick, thick, false, "", ",cache=writeback", Restart, "cannot use the page cache"},
+		{thick, thick, false, ",cache=writeback", "", InPlace, ""},
+		{thick, thick, false, ",aio=native,cache=writeback", ",aio=native", InPlace, ""},
+		{thick, thick, true, "", "", NoChange, ""},
+		{thick, thick, true, "", ",cache=writeback", InPlace, ""},
+		{thick, thick, true, "", ",aio=native", Restart, "aio=threads"},
+		{zvol, zvol, false, "", ",cache=writeback,mbps=5", InPlace, ""},
+		{shared, local, false, ",aio=io_uring", ",aio=io_uring,mbps=5", InPlace, ""},
+		{local, shared, true, ",aio=io_uring", ",aio=io_uring,mbps=5", InPlace, ""},
 	} {
-		if got := c.s.ChangeMethod(c.s.WithDisk(r.spec(t, c.options).Disks[0]), "virtio0"); got != c.want {
-			t.Errorf("from aio=%s to %q: method %d, want %d", c.s.Disks[0].aio(), c.options, got, c.want)
+		s := c.opened.spec(t, c.old)
+		if s.IOUring = true; c.older {
+			s.Disks[0].DefaultAIO = ""
+		}
+		open, next := s.Disks[0], s.WithDisk(c.now.spec(t, c.next).Disks[0])
+		reason, method := open.RestartReason(drive(c.old), drive(c.next)), s.ChangeMethod(next, "virtio0")
+		if (reason == "") != (c.reason == "") || !strings.Contains(reason, c.reason) ||
+			reason == "" && (method != c.want || next.Disks[0].aio() != open.aio()) {
+			t.Errorf("%+v: method %d, aio=%s, reason %q", c, method, next.Disks[0].aio(), reason)
 		}
 	}
 }

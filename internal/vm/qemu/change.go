@@ -23,15 +23,15 @@ const (
 	Restart
 )
 
-// WithDisk returns s with disk d, which replaces any disk with the same ID.
+// WithDisk returns s with disk d, which replaces any disk with the same ID. An open image keeps its AIO mode.
 func (s Spec) WithDisk(d Disk) Spec {
 	d = s.confined(d)
 	s.Disks, d.QEMU = slices.Clone(s.Disks), s.QEMU
 	if i := slices.IndexFunc(s.Disks, func(o Disk) bool { return o.ID == d.ID }); i >= 0 {
 		d.BootIndex = s.Disks[i].BootIndex // the firmware got the boot order at the start
 		d.NodeSuffix = s.Disks[i].NodeSuffix
-		if d.DefaultAIO != "" && d.Volume == s.Disks[i].Volume {
-			d.DefaultAIO = s.Disks[i].DefaultAIO // the image is open already
+		if d.Volume == s.Disks[i].Volume {
+			d = d.withAIOOf(s.Disks[i])
 		}
 		s.Disks[i] = d
 		return s
@@ -131,7 +131,7 @@ func (s Spec) diskChangeMethod(next Spec, d, to Disk, stays bool) ChangeMethod {
 		return Replug
 	case !sameJSON(guestSide(old), guestSide(now)) || d.ReadOnly != to.ReadOnly:
 		return Restart // replugging would remove a disk that the guest is using
-	case !d.CDROM && !isRemote(d.Path) && d.withWorkarounds().aio() != to.withWorkarounds().aio():
+	case d.hasFixedAIO() && d.withWorkarounds().aio() != to.withWorkarounds().aio():
 		return Restart // QEMU cannot reopen an image with another mode
 	}
 	return InPlace

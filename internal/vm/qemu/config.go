@@ -200,8 +200,7 @@ func (d *Disk) resolve(ctx context.Context, c pveconf.Disk, r Resolver) error {
 	if d.Format != storage.Raw && d.Format != storage.QCOW2 {
 		return model.Invalidf(c.Key, "format %s is not supported: use raw or qcow2", d.Format)
 	}
-	wantDirect := c.Cache == "" || c.Cache == "none" || c.Cache == "directsync"
-	d.Direct = wantDirect && r.Direct(d.Path)
+	d.Direct = wantsDirect(c) && r.Direct(d.Path)
 	if c.Shared && !features.Shared { // the guard does not know this disk's storage as a shared one
 		return nil
 	}

@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // ProtectorDeps are the dependencies of [Protector].
@@ -108,6 +109,30 @@ func (s *Protector) Protect(
 		}
 	}
 	return s.protectDisks(ctx, id, disks, set, term)
+}
+
+// AsyncWriter is implemented by instances whose writes can stay in flight when they freeze or exit.
+type AsyncWriter interface {
+	// Unfenceable returns why fencing could not stop the instance's writes to storages with these features, or "".
+	Unfenceable(features func(volid string) storage.Features) string
+}
+
+// Unfenceable returns why fencing could not stop the process's writes to the storages as they are configured now, or ""
+// if it could. Such a process must not get a protection record.
+func (p *Process) Unfenceable(all []pveconf.Storage) string {
+	w, ok := p.Instance.(AsyncWriter)
+	if !ok {
+		return ""
+	}
+	return w.Unfenceable(func(volid string) storage.Features {
+		name, _ := state.VolumeStorage(volid)
+		for _, st := range all {
+			if st.ID == name {
+				return storage.Features{Shared: st.Shared, LateWrites: st.LateWrites}
+			}
+		}
+		return storage.Features{}
+	})
 }
 
 // protectDisks registers a guest with the guard, with its storages' fence markers and their policy for late writes

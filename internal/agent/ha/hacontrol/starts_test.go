@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // haStartTasks returns the tasks in which HA started a guest, the newest first.
@@ -183,5 +184,35 @@ func TestProtectionRecordIsWrittenAfterGuardRegistration(t *testing.T) {
 	testutil.Must(t, err)
 	if diff := cmp.Diff([]string{"guard protect"}, d.Take()); diff != "" {
 		t.Error(diff)
+	}
+}
+
+func TestARunningGuestIsNotProtectedIfFencingCannotStopItsWrites(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	n.SetEpoch(7)
+	dir := n.Storage("nas", "")
+	kv, _ := n.Member.Cache.Snapshot().Get(model.GuestConfigKey("n1", 100))
+	n.AddRunningVM(agenttest.RunningSpec(
+		qemu.Disk{ID: "scsi0", Volume: "nas:100/a.raw", Path: dir + "/a.raw", Direct: true, DefaultAIO: "io_uring"},
+		qemu.Disk{ID: "scsi1", Volume: "san:100/b.raw", Path: dir + "/b.raw", Direct: true, AIO: "native"},
+	))
+	const shared = "\tshared 1\n"
+	for _, c := range []struct{ nas, san, want string }{
+		{shared, "", "scsi0 is open with aio=io_uring on shared storage"},
+		{"", shared + "\tlate-writes no\n", "scsi1 is open with aio=native on shared storage"},
+		{"", shared, ""},
+	} {
+		n.Put(state.StorageCfgKey, "dir: nas\n\tpath "+dir+"\n"+c.nas+"\ndir: san\n\tpath "+t.TempDir()+"\n"+c.san)
+		if got := n.Member.Worker.View().Processes[100].Unfenceable; got != c.want {
+			t.Errorf("got %q, want %q", got, c.want)
+		}
+		_, err := n.Member.Worker.Do(t.Context(),
+			ha.RegisterGuest{VMID: 100, Node: "n1", ConfigRevision: kv.ModRevision})
+		if protected := n.Get(model.ProtectedPrefix+"100") != ""; protected != (c.want == "") {
+			t.Errorf("%q: protected is %v, with the error %v", c.want, protected, err)
+		}
+		if _, err := n.Member.Worker.Do(t.Context(), ha.RegisterGuest{VMID: 100, Written: true}); err != nil {
+			t.Errorf("%q: a guest that has a protection record already: %v", c.want, err)
+		}
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -183,9 +184,14 @@ func (w *Worker) View() ha.LocalView {
 		v.Members[name] = n.Revision
 	}
 	groups := w.Guard.Guarded()
+	// if the file is unreadable, ReadCluster has failed too
+	all, _ := state.Effective(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	for id, p := range w.Processes.List() {
 		health := p.Health()
-		hp := ha.Process{Guarded: groups[id.String()], AgentReady: health.AgentReady, Fault: health.Fault}
+		hp := ha.Process{
+			Guarded: groups[id.String()], AgentReady: health.AgentReady, Fault: health.Fault,
+			Unfenceable: p.Unfenceable(all.Value),
+		}
 		if p.Incoming.Load() {
 			hp.State = ha.ProcessIncoming
 		}
@@ -289,10 +295,13 @@ func (w *Worker) doRegisterGuest(ctx context.Context, a ha.RegisterGuest) (int64
 	if err != nil {
 		return 0, err
 	}
-	if w.Processes.Get(a.VMID) != nil {
+	if p := w.Processes.Get(a.VMID); p != nil {
 		set, err := w.Storages.Read(ctx)
 		if err != nil {
 			return 0, err
+		}
+		if why := p.Unfenceable(set.All); why != "" && !a.Written { // it has started since the worker's view
+			return 0, model.Errorf(model.ErrConflict, "guest %s cannot be protected: %s", a.VMID, why)
 		}
 		if err := w.Protector.Protect(ctx, a.VMID, f.Config, set, leaseState); err != nil {
 			return 0, err

@@ -192,6 +192,8 @@ func (s *Service) verdictFunc(view ha.View) func(ha.Forecast) api.HAProtection {
 			p.Verdict, p.Reason = api.HADown, g.Node+" is offline; "+f.Reason
 		case st.State != ha.StatusStarted && st.Node == g.Node && (st.Hold != "" || st.Failures > 0):
 			p.Verdict, p.Reason = api.HADown, cmp.Or(st.Hold, st.Reason)
+		case f.To == "" && view.Protected[g.VMID].Node != g.Node && strings.HasSuffix(st.Reason, ha.UnfenceableRemedy):
+			p.Reason = st.Reason
 		case f.To == "":
 		case !quorateWithout[g.Node]:
 			p.Reason = noQuorumReason(g.Node)

@@ -225,3 +225,13 @@ func TestTheVerdictCoversQuorumAndTheStateOfTheResource(t *testing.T) {
 		})
 	}
 }
+
+func TestTheVerdictOnAnUnfenceableGuestGivesTheRemedy(t *testing.T) {
+	c := newCluster(t, disk)
+	st := ha.Status{State: ha.StatusStarted, Node: "n2", Reason: "io_uring: " + ha.UnfenceableRemedy}
+	c.Put(model.HAStatusPrefix+"vm:100", string(state.MustJSON(st)))
+	c.Delete(model.ProtectedPrefix + "100")
+	if got := c.verdictAfter(0); got.Verdict != api.HAUnprotected || got.Reason != st.Reason {
+		t.Errorf("got %+v", got)
+	}
+}

@@ -182,7 +182,7 @@ func (x *Hotplug) change(
 		value, _ := next.Get(key)
 		return pending.HotplugAppliesNow(conf, value), nil
 	case pending.NIC, pending.Disk:
-		return x.changeDevice(ctx, id, p, next, key, pending.Pluggable(conf, part))
+		return x.changeDevice(ctx, id, p, conf, next, key)
 	case pending.CPUs, pending.Memory:
 		return x.resize(ctx, p, next, part)
 	case pending.Balloon:
@@ -199,7 +199,7 @@ func (x *Hotplug) change(
 }
 
 func (x *Hotplug) changeDevice(
-	ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest, key string, pluggable bool,
+	ctx context.Context, id model.VMID, p *VM, old, conf *pveconf.Guest, key string,
 ) (applied bool, err error) {
 	set, err := x.Storages.Read(ctx)
 	if err != nil {
@@ -207,7 +207,7 @@ func (x *Hotplug) changeDevice(
 	}
 	now := p.Spec()
 	next, err := specWith(ctx, now, conf, key, x.Runtime.Resolver(set))
-	if err != nil {
+	if err != nil || diskReason(now, old, conf, key) != "" {
 		return false, err
 	}
 	if next.DiskCacheMiB() > now.DiskCacheMiB() {
@@ -215,7 +215,7 @@ func (x *Hotplug) changeDevice(
 			return false, err
 		}
 	}
-	method := now.ChangeMethod(next, key)
+	method, pluggable := now.ChangeMethod(next, key), pending.Pluggable(old, pending.PartOf(key))
 	if (method == qemu.InPlace || method == qemu.Replug && pluggable) &&
 		(isHardDisk(now, key) || isHardDisk(next, key)) {
 		if err := x.BeforeDiskChange(ctx, id, conf); err != nil {
@@ -246,6 +246,22 @@ func (x *Hotplug) changeDevice(
 		return false, errors.Join(err, x.restoreDevice(ctx, p, now, key))
 	}
 	return true, nil
+}
+
+// diskReason is [qemu.Disk.RestartReason] for the change of a key from old to next. It returns "" for other devices.
+func diskReason(s qemu.Spec, old, next *pveconf.Guest, key string) string {
+	drive := func(conf *pveconf.Guest) pveconf.Disk {
+		for _, c := range conf.Drives() {
+			if c.Key == key {
+				return c
+			}
+		}
+		return pveconf.Disk{}
+	}
+	if d, ok := s.Disk(key); ok {
+		return d.RestartReason(drive(old), drive(next))
+	}
+	return ""
 }
 
 func isHardDisk(s qemu.Spec, key string) bool {
@@ -373,7 +389,7 @@ func (x *Hotplug) isInEffect(ctx context.Context, now qemu.Spec, conf *pveconf.G
 		return next.CPULimit() == now.CPULimit, nil
 	case key == "cpuunits":
 		return next.CPUUnits() == now.CPUUnits, nil
-	case !isHotpluggable(key):
+	case !isHotpluggable(key) || diskReason(now, conf, next, key) != "":
 		return false, nil
 	}
 	if !isDevice(key) {

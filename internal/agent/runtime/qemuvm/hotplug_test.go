@@ -218,3 +218,21 @@ func TestStartFailsIfNICsCannotBeFiltered(t *testing.T) {
 		}
 	}
 }
+
+func TestAnotherAIOModeStaysPendingWithAReason(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Storage("nas", "\tshared 1\n")
+	p := n.BootVM("memory: 16\nkvm: 0\n")
+	testutil.Must(t, n.Set("", "", "virtio1", "nas:0.25"))
+	for _, c := range []struct{ options, want string }{
+		{"aio=threads,mbps=5", ""},
+		{"aio=native,mbps=5", "the disk is open with aio=threads, which can change only at start"},
+	} {
+		testutil.Must(t, n.Set("", "", "virtio1", "nas:100/vm-100-disk-0.qcow2,"+c.options))
+		file := n.Get(model.GuestConfigKey("n1", 100))
+		why := qemuvm.PendingReason(p.Spec(), testutil.Value(pveconf.ParseGuest([]byte(file)))(t), "virtio1")
+		if why != c.want || strings.Contains(file, "[PENDING]") != (c.want != "") {
+			t.Errorf("%s: the reason is %q, and the file\n%s", c.options, why, file)
+		}
+	}
+}

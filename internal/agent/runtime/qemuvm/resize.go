@@ -106,7 +106,9 @@ func PendingReason(s qemu.Spec, conf *pveconf.Guest, key string) string {
 		}
 	case pending.NIC:
 		return staticNICReason(s, next, key)
-	case pending.Fixed, pending.Disk, pending.Share:
+	case pending.Disk:
+		return diskReason(s, conf, next, key)
+	case pending.Fixed, pending.Share:
 	}
 	return ""
 }

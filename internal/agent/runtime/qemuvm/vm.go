@@ -13,6 +13,7 @@ import (
 	corehealth "sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qga"
 )
@@ -96,6 +97,12 @@ func (i vmInstance) Info() guest.Info {
 		}
 	}
 	return info
+}
+
+var _ guest.AsyncWriter = vmInstance{}
+
+func (i vmInstance) Unfenceable(features func(volid string) storage.Features) string {
+	return i.vm.Unfenceable(features)
 }
 
 func (i vmInstance) Status(ctx context.Context) (string, error) {
