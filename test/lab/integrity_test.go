@@ -35,6 +35,7 @@ var integrityRows = []integrityRow{
 	{"ceph", "fast", "raw", 4 * units.GiB, "scsi1", webOptions},
 	{"zfs", "tank", "raw", 256 * units.MiB, "scsi1", webOptions},
 	{"ct-local", "own", "qcow2", 2 * units.GiB, "mp0", ",mp=/data,backup=1"},
+	{"ct-direct", "own", "raw", 2 * units.GiB, "mp0", ",mp=/data,backup=1"},
 	{"ct-shared", "nas", "raw", 2 * units.GiB, "mp0", ",mp=/data,backup=1"},
 	{"ct-ceph", "fast", "raw", units.GiB, "mp0", ",mp=/data,backup=1"},
 	{"ct-zfs", "tank", "raw", 256 * units.MiB, "mp0", ",mp=/data,backup=1"},
@@ -57,7 +58,7 @@ type integrityOperation struct {
 }
 
 func (row integrityRow) operations() []integrityOperation {
-	snapshots := row.format == "qcow2" || row.storage == "fast" || row.storage == "tank"
+	snapshots := row.format == "qcow2" || row.storage == "fast" || row.storage == "tank" || row.name == "ct-direct"
 	replicas := row.storage == "tank" || row.storage == "own" && row.isVM()
 	return []integrityOperation{
 		{"move", true, (*integrityGuest).move},
@@ -107,6 +108,7 @@ var usualOperations = map[string][]string{
 	"ceph":         {"move", "resize", "snapshot", "migrate", "backup", "failover"},
 	"zfs":          {"move", "snapshot", "migrate", "failover"},
 	"ct-local":     {"move", "snapshot", "migrate"},
+	"ct-direct":    {"resize", "snapshot", "migrate", "backup"},
 	"ct-ceph":      {"failover"},
 	"ct-zfs":       {"snapshot", "replicated", "failover"},
 }
