@@ -94,9 +94,10 @@ func TestContainerWithDirectVolumesMigratesAndChangesPaths(t *testing.T) {
 	r.Must("n1", "ct snapshot 201 one")
 	r.Must("n1", "ct start 200")
 
-	r.Must("n1", "replication add 200 --to n2") // it reboots the container
-	r.Must("n1", "ha add ct:200")
-	r.Must("n1", "replication run 200-0")
+	r.Must("n1", "storage set local --nodes n1,n2")
+	if a := r.Must("n1", "ha add ct:200"); !strings.Contains(a.out+a.err, "is rebooted") {
+		t.Errorf("the reboot is not announced: %s", a)
+	}
 	c.mustHaveData("n1")
 	r.mustHaveDirectVolumes("n1", 200, 0)
 	c.write("replicated", 1<<20)

@@ -76,7 +76,8 @@ func haAdd(env *command.Env) *cobra.Command {
 		Long: "Add a guest to HA, so that it is recovered if its node fails. SID is vm:ID, ct:ID, " +
 			"or just the guest's ID.\n\n" +
 			"A guest with local disks gets a synchronous replication job unless it has a job, and the command waits\n" +
-			"for the first sync. To choose the target node or the mode, run 'sauh replication add' first.",
+			"for the first sync. To choose the target node or the mode, run 'sauh replication add' first.\n" +
+			"The new job reboots a running container that has raw volumes on a local XFS.",
 		Args: command.Args("SID"),
 	}
 	set := command.SettingFlags(cmd.Flags(), resourceSettings()...)

@@ -194,7 +194,7 @@ func (w *directVolume) freeze(ctx context.Context) error {
 	if err := os.WriteFile(w.frozenMarker(), nil, 0o600); err != nil {
 		return err
 	}
-	defer os.Remove(w.frozenMarker())
+	defer os.Remove(w.frozenMarker()) //nolint:errcheck // at worst the volume is thawed twice
 	if err := unix.IoctlSetInt(int(w.root.Fd()), FreezeIoctl, 0); err != nil {
 		return err
 	}

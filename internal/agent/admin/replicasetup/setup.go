@@ -11,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
@@ -21,11 +22,13 @@ import (
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/agent/runtime/lxcct"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/ct/lxc"
 	"sauh.dev/sauh/internal/host/wait"
 )
 
@@ -110,6 +113,7 @@ func (s *Service) setUpHere(ctx context.Context, r api.ReplicationSetup) (_ api.
 			m.unlock()
 		}
 	}()
+	ct := lxcct.Of(s.Processes.Get(r.VMID))
 	job, err := s.create(ctx, r, m.plannedConfig)
 	out := api.NewReplication{ID: job.ID, Target: job.Target}
 	if err != nil || r.MoveTo == "" && r.HA == nil {
@@ -119,6 +123,11 @@ func (s *Service) setUpHere(ctx context.Context, r api.ReplicationSetup) (_ api.
 		ctx context.Context, t *task.Task,
 	) error {
 		t.Logf("job %s replicates guest %s to node %s", job.ID, r.VMID, job.Target)
+		if ct != nil && job.Synchronous && slices.ContainsFunc(ct.Spec().Mounts, func(m lxc.Mount) bool {
+			return m.Direct
+		}) {
+			t.Logf("NOTE: container %s is rebooted, so that its volumes can be replicated", r.VMID)
+		}
 		if err := m.run(ctx, t.Logf); err != nil {
 			return s.afterFailedMove(ctx, job, r.Job == "", err)
 		}

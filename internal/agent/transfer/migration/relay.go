@@ -45,7 +45,7 @@ func (q migratingVM) SendThroughRelay(
 		return "", 0, fmt.Errorf("create socket for memory migration: %w", err)
 	}
 	l.SetUnlinkOnClose(false)
-	defer l.Close()
+	defer l.Close() //nolint:errcheck // the relay has a copy
 	local, err := l.File()
 	if err != nil {
 		return "", 0, fmt.Errorf("create socket for memory migration: %w", err)
@@ -75,7 +75,7 @@ func (q migratingVM) ReceiveThroughRelay(
 	if err != nil {
 		return "", "", fmt.Errorf("listen for memory migration: %w", err)
 	}
-	defer l.Close()
+	defer l.Close() //nolint:errcheck // the relay has a copy
 	if _, port, err = net.SplitHostPort(address); err != nil {
 		return "", "", err
 	}

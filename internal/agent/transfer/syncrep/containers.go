@@ -79,5 +79,5 @@ func (s *session) rebootIfDirect(ctx context.Context) error {
 		}
 		err = cmp.Or(failed, err)
 	}
-	return fmt.Errorf("the container must restart before its volumes can be replicated, but %v; stop and start it", err)
+	return fmt.Errorf("the container must restart before its volumes can be replicated, but %w; stop and start it", err)
 }

@@ -3,7 +3,7 @@ package reflinktest
 
 import (
 	"os"
-	"os/exec"
+	"os/exec" //nolint:depguard // only tests run mkfs.xfs
 	"path/filepath"
 	"testing"
 
