@@ -75,7 +75,7 @@ func (q migratingVM) ReceiveThroughRelay(
 	if err != nil {
 		return "", "", fmt.Errorf("listen for memory migration: %w", err)
 	}
-	defer l.Close() //nolint:errcheck // the relay has a copy
+	defer l.Close()
 	if _, port, err = net.SplitHostPort(address); err != nil {
 		return "", "", err
 	}
