@@ -132,3 +132,19 @@ func TestContainerWithDirectVolumesWaitsWhileItsStorageIsAlmostFull(t *testing.T
 	}
 	verifier.MustBeIntact()
 }
+
+func TestContainerWithDirectVolumesContinuesWhenItsBackupRunsOutOfSpace(t *testing.T) {
+	r := openWithLocalXFS(t)
+	c := newWritingContainer(r, "local")
+	c.beginSlowBackup("bwlimit=16")
+	r.Signal("n1", agentUnit, syscall.SIGKILL)
+	c.mustBeReleased()
+	c.mustKeepWriting()
+	r.AwaitHealthy()
+
+	upid := c.beginSlowBackup("bwlimit=2048")
+	r.Shell("n1", "fallocate -l $(($(stat -f -c '%a*%S' "+lab.LocalPath+") - (1300<<20))) "+lab.LocalPath+"/most")
+	c.mustFailCleanly(upid, "is almost full")
+	c.mustKeepWriting()
+	c.mustHaveData("n1")
+}
