@@ -82,7 +82,7 @@ func TestCPUAndMemoryHotplugAcrossMigration(t *testing.T) {
 	}
 }
 
-// No lab node is short of memory, so a guest without memory shares stands in for one under memory pressure. The same
+// No lab node is short of memory, so a guest without memory shares simulates one under memory pressure. The same
 // control loop sets the balloon in both cases.
 func TestBalloonShrinksAndRestoresGuestMemory(t *testing.T) {
 	r := open(t)

@@ -26,7 +26,7 @@ const syncInterval = 10 * time.Second
 // StallReplication stops the updates of a guest's replicas for good, as a full storage on the target would.
 func (c *Cluster) StallReplication(id model.VMID) { c.stalled.Store(id, true) }
 
-// replicate stands in for the data path of replication until ctx ends. It writes the same files and records as
+// replicate simulates the data path of replication until ctx ends. It writes the same files and records as
 // scheduled or synchronous replication, and likewise only for running guests.
 func (c *Cluster) replicate(ctx context.Context) {
 	for ; ctx.Err() == nil; wait.Sleep(ctx, time.Second) {

@@ -8,7 +8,7 @@
 // agent/protocol/snapsync/DESIGN.md explains how.
 //
 // Start reading with [Snapshot] for replication, and [Open] for backups and clones. [Tracker] copies the volumes of a
-// migrating container.
+// migrating container. [CloneTracker] does that without QEMU for a direct volume, and its state ends with the agent.
 package dirty
 
 import (
