@@ -19,6 +19,8 @@ const (
 	KindDevice
 	// KindClient is an image on a server, which only QEMU's programs can open, with a built-in client.
 	KindClient
+	// KindDirectory is the root directory of a mounted [Subvolume].
+	KindDirectory
 )
 
 // Attachment is a volume that is ready to be opened on this node.

@@ -56,6 +56,13 @@ type Snapshotter interface {
 	Rollback(ctx context.Context, volid, name string) error
 }
 
+// SnapshotPreparer is a Snapshotter that can do most of a snapshot's work while the volume is still being written.
+type SnapshotPreparer interface {
+	// PrepareSnapshot returns a context with which one Snapshot of the volume is fast, until release is called. If it
+	// cannot prepare anything, that is ctx.
+	PrepareSnapshot(ctx context.Context, volid string) (prepared context.Context, release func())
+}
+
 // NewestOnly is a Snapshotter that can only roll back to a volume's newest snapshot.
 type NewestOnly interface{ RollsBackToNewestOnly() }
 
@@ -98,7 +105,8 @@ type Cloner interface {
 	Clone(ctx context.Context, volid string, a Allocation) (Volume, error)
 }
 
-// Source is an image that qemu-img and QEMU can read on this node.
+// Source is an image that qemu-img and QEMU can read on this node. For a [Subvolume], File is its directory, and
+// [Copier.Copy] refuses it.
 type Source struct {
 	File     string // a path, or a QEMU file name such as "rbd:pool/image"
 	Format   Format

@@ -9,14 +9,27 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 )
 
 // BaseName returns the last element of a volume ID, such as "vm-100-disk-0.qcow2", on any storage type.
 func BaseName(volid string) string { return path.Base(strings.ReplaceAll(volid, ":", "/")) }
 
-// IsBase reports whether a volume ID names a base volume: its last element starts with "base-", as in Proxmox VE.
-func IsBase(volid string) bool { return strings.HasPrefix(BaseName(volid), "base-") }
+// IsBase reports whether a volume ID names a base volume: its last element starts with "base-" or "basevol-", as in
+// Proxmox VE.
+func IsBase(volid string) bool {
+	return strings.HasPrefix(BaseName(volid), "base-") || strings.HasPrefix(BaseName(volid), "basevol-")
+}
+
+// IsSubvolume reports whether a volume ID names a [Subvolume].
+func IsSubvolume(volid string) bool { return pveconf.IsSubvolume(volid) }
+
+// ExplainSubvolume returns the error for a subvolume where an image is required.
+func ExplainSubvolume(name string) error {
+	return model.Errorf(model.ErrInvalid, "%s is a ZFS subvolume and not a disk image; to convert it, stop its "+
+		"container and run `sauh ct move-volume ID KEY --storage STORAGE`", name)
+}
 
 // IsMedia reports whether a volume ID names a file that all guests may use and none writes: an ISO image, an import
 // image or a container template.
@@ -75,7 +88,7 @@ func RoundUp(n, unit int64) int64 { return (n + unit - 1) / unit * unit }
 var (
 	storageID = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9\-_.]*[a-zA-Z0-9]$`)
 	snapName  = regexp.MustCompile(`^[a-zA-Z][a-zA-Z0-9_-]{1,39}$`)
-	blockName = regexp.MustCompile(`^(?:vm|base)-([1-9][0-9]{2,8})-[a-zA-Z0-9][a-zA-Z0-9._-]{0,99}$`)
+	blockName = regexp.MustCompile(`^(?:vm|base|subvol|basevol)-([1-9][0-9]{2,8})-[a-zA-Z0-9][a-zA-Z0-9._-]{0,99}$`)
 )
 
 // CheckID validates a storage ID.

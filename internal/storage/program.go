@@ -86,6 +86,9 @@ func Convert(ctx context.Context, out io.Writer, src Source, target string, file
 
 // run runs a program that may open only the source and the given files.
 func (s Source) run(ctx context.Context, out io.Writer, files []string, argv ...string) error {
+	if s.Format == Subvolume {
+		return ExplainSubvolume(s.File)
+	}
 	defer sys.HoldZvols(ctx, append([]string{s.File}, s.Files...)...)()
 	if s.Format == Raw {
 		return explainMissingQemuImg(Run(ctx, nil, out, argv...))

@@ -23,6 +23,9 @@ func DiskID(volid string, vmid model.VMID, n int) string {
 	if dir := path.Base(path.Dir(name)); dir != "." && !IsBase(dir) { // a file in its guest's directory
 		return fmt.Sprintf("%s:%s/vm-%s-disk-%d%s", store, vmid, vmid, n, path.Ext(name))
 	}
+	if IsSubvolume(volid) {
+		return fmt.Sprintf("%s:subvol-%s-disk-%d", store, vmid, n)
+	}
 	return fmt.Sprintf("%s:vm-%s-disk-%d", store, vmid, n)
 }
 
@@ -31,7 +34,7 @@ func CheckReassign(volid, to string) error {
 	if IsBase(volid) || IsBase(to) {
 		return model.Invalidf("disk", "the base volume of a template cannot be reassigned; clone the template instead")
 	}
-	if FormatOf(volid, Raw) != FormatOf(to, Raw) {
+	if FormatOf(volid, Raw) != FormatOf(to, Raw) || IsSubvolume(volid) != IsSubvolume(to) {
 		return model.Invalidf("disk", "%s is not a valid name for volume %s, which has another format", to, volid)
 	}
 	return nil

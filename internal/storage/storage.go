@@ -37,6 +37,8 @@ type Format string
 const (
 	Raw   Format = "raw"
 	QCOW2 Format = "qcow2"
+	// Subvolume is no image, but a ZFS file system with a container's files.
+	Subvolume Format = "subvol"
 )
 
 // The content types that drivers support, as named in storage.cfg.

@@ -346,7 +346,16 @@ func OwnerOf(volume string) (id model.VMID, ok bool) {
 	return id, err == nil
 }
 
-var volumeOwner = regexp.MustCompile(`[:/](?:vm|base)-(\d+)-[^/]+$`)
+var volumeOwner = regexp.MustCompile(`[:/](?:vm|base|subvol|basevol)-(\d+)-[^/]+$`)
+
+var subvolume = regexp.MustCompile(`^(?:[^/:][^:]*)?:(?:.*/)?(?:sub|base)vol-\d+-[^/]+$`)
+
+// UnlimitedSize is the room that an image gets in place of a subvolume without a limit. It is the default size in
+// Proxmox VE's web UI.
+const UnlimitedSize = 8 << 30
+
+// IsSubvolume reports whether a volume is a directory tree, such as a ZFS file system, instead of an image.
+func IsSubvolume(volume string) bool { return subvolume.MatchString(volume) }
 
 // SameVolume reports whether two IDs denote the same volume. Proxmox VE prefixes a linked clone's name with its base:
 // "tank:base-100-disk-0/vm-101-disk-0".
@@ -354,7 +363,7 @@ func SameVolume(a, b string) bool {
 	return baseBefore.ReplaceAllString(a, "$1") == baseBefore.ReplaceAllString(b, "$1")
 }
 
-var baseBefore = regexp.MustCompile(`^([^:/]+:)(?:\d+/)?base-[^/]+/`)
+var baseBefore = regexp.MustCompile(`^([^:/]+:)(?:\d+/)?base(?:vol)?-[^/]+/`)
 
 // KeptVolumes lists the volumes that snapshots and hibernation need: memory states and snapshot disks.
 func (g *Guest) KeptVolumes() []string {

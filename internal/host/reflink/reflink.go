@@ -86,10 +86,6 @@ func Update(clone *os.File, path string) ([]Range, error) {
 // Replace puts a clone in the place of a file that is not being written, so that those who have the file open no longer
 // affect what is at its path.
 func Replace(path string) error {
-	info, err := os.Stat(path)
-	if err != nil {
-		return err
-	}
 	clone, err := Clone(path)
 	if err != nil {
 		return err
@@ -98,14 +94,22 @@ func Replace(path string) error {
 	// The next call removes this name if a crash leaves it.
 	temporary := filepath.Join(filepath.Dir(path), "."+filepath.Base(path)+".new")
 	_ = os.Remove(temporary)
-	err = errors.Join(clone.Chmod(info.Mode().Perm()), sys.SameOwner(clone, info), clone.Sync())
-	if err == nil {
-		err = unix.Linkat(unix.AT_FDCWD, Path(clone), unix.AT_FDCWD, temporary, unix.AT_SYMLINK_FOLLOW)
-	}
-	if err != nil {
+	if err := Link(clone, path, temporary); err != nil {
 		return err
 	}
 	return os.Rename(temporary, path) // XFS commits it before any later fsync of the file
+}
+
+// Link flushes a clone, and gives it a new name and the owner and mode of its original.
+func Link(clone *os.File, original, name string) error {
+	info, err := os.Stat(original)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(clone.Chmod(info.Mode().Perm()), sys.SameOwner(clone, info), clone.Sync()); err != nil {
+		return err
+	}
+	return unix.Linkat(unix.AT_FDCWD, Path(clone), unix.AT_FDCWD, name, unix.AT_SYMLINK_FOLLOW)
 }
 
 // Grain is the unit of the ranges that [Update] returns, in bytes: the largest block size of XFS.

@@ -14,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/reflink"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -161,8 +162,43 @@ func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
 		if v.Format == storage.QCOW2 {
 			return d.changeSnapshot(ctx, "-c", name, path)
 		}
+		if clone, prepared := ctx.Value(preparedKey{path}).(*os.File); prepared {
+			return d.storageError("create snapshot", finishSnapshot(clone, path, name))
+		}
 		return d.storageError("create snapshot", cloneFile(path, SnapshotPath(path, name)))
 	})
+}
+
+// preparedKey is the context key of the unnamed clone of an image.
+type preparedKey struct{ path string }
+
+// PrepareSnapshot implements storage.SnapshotPreparer. A reflink takes time for each extent, and updating one only for
+// those that have changed.
+func (d *Driver) PrepareSnapshot(ctx context.Context, volid string) (context.Context, func()) {
+	path, v, err := d.layout.ParseDisk(volid)
+	if err != nil || v.Format != storage.Raw {
+		return ctx, func() {}
+	}
+	clone, err := d.call(ctx, "PrepareSnapshot", func() (*os.File, error) {
+		if !reflink.Supported(filepath.Dir(path)) {
+			return nil, errors.ErrUnsupported
+		}
+		return reflink.Clone(path)
+	})
+	if err != nil {
+		return ctx, func() {}
+	}
+	return context.WithValue(ctx, preparedKey{path}, clone), func() { clone.Close() }
+}
+
+func finishSnapshot(clone *os.File, path, name string) error {
+	if _, err := reflink.Update(clone, path); err != nil {
+		return err
+	}
+	if err := reflink.Link(clone, path, SnapshotPath(path, name)); err != nil {
+		return err
+	}
+	return syncFile(filepath.Dir(path))
 }
 
 // DeleteSnapshot implements storage.Snapshotter.

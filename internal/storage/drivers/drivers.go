@@ -77,7 +77,7 @@ func table() []driver {
 			return lvm.New(lvm.Config{
 				Name: s.ID, Group: s.Group, Node: n.Name, ThinPool: s.ThinPool, SafeRemove: s.SafeRemove,
 				Content: s.Content, ContentOf: n.ContentOf, Reserved: n.Reserved, BlockedCalls: n.BlockedCalls,
-				Attachments: n.Attachments,
+				Attachments: n.Attachments, Locks: n.Locks,
 			})
 		},
 		probe: func(ctx context.Context, place, _ string, _ DirectoryProbe) error { return lvm.Probe(ctx, place) },

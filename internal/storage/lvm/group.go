@@ -24,6 +24,7 @@ import (
 // Other logical volumes:
 //
 //	snap_vm-100-disk-0_one      the snapshot "one" of vm-100-disk-0, read-only
+//	sauh-view-…                 a view, read-only
 //	del-vm-100-disk-0-<random>  being zeroed before its removal
 //	sauh-part-…                 being created
 const (
@@ -35,6 +36,7 @@ const (
 type volumeGroup struct {
 	capacity        storage.Capacity
 	extent          int64           // the unit of sizes, in bytes
+	chunk           int64           // the thin pool's unit of allocation, in bytes
 	metadataPercent float64         // how full the thin pool's metadata is, in percent
 	zeroingOff      bool            // the thin pool does not zero newly allocated blocks
 	volumes         []logicalVolume // the storage's volumes, including snapshots and temporary ones, oldest first
@@ -54,6 +56,8 @@ type logicalVolume struct {
 	Origin   string  `json:"origin"`
 	Data     percent `json:"data_percent"`
 	Metadata percent `json:"metadata_percent"`
+
+	thinID int // its number in the thin pool, which increases with each new volume
 }
 
 const logicalFields = "lv_name,lv_uuid,lv_size,lv_active,lv_permissions,lv_attr,lv_layout,pool_lv,origin," +
@@ -99,7 +103,7 @@ func (d *Driver) readGroup(ctx context.Context) (volumeGroup, error) {
 		"--configreport", "vg", "-o", "vg_size,vg_free,vg_extent_size,vg_tags", "--configreport", "lv",
 		"-o", logicalFields,
 		"--configreport", "pv", "-o", "pv_name", "--configreport", "pvseg", "-o", "pvseg_start",
-		"--configreport", "seg", "-o", "lv_name,thin_id", d.cfg.Group)
+		"--configreport", "seg", "-o", "lv_name,thin_id,chunk_size", d.cfg.Group)
 	if err != nil {
 		return volumeGroup{}, d.storageError(err)
 	}
@@ -113,8 +117,9 @@ func (d *Driver) readGroup(ctx context.Context) (volumeGroup, error) {
 			}
 			LV  []logicalVolume
 			Seg []struct {
-				Name string  `json:"lv_name"`
-				Thin percent `json:"thin_id"` // increases with each new volume
+				Name  string  `json:"lv_name"`
+				Thin  percent `json:"thin_id"`
+				Chunk percent `json:"chunk_size"`
 			}
 		}
 	}
@@ -131,19 +136,19 @@ func (d *Driver) readGroup(ctx context.Context) (volumeGroup, error) {
 		extent: vg.Extent, capacity: storage.Capacity{Total: vg.Size, Used: vg.Size - vg.Free, Available: vg.Free},
 		names: map[string]bool{},
 	}
-	thinIDs := map[string]percent{}
+	thinIDs := map[string]int{}
 	for _, s := range report.Report[0].Seg {
-		thinIDs[s.Name] = s.Thin
+		if thinIDs[s.Name] = int(s.Thin); s.Name == d.cfg.ThinPool {
+			g.chunk = int64(s.Chunk)
+		}
 	}
 	for _, v := range all {
-		g.names[v.Name] = true
+		g.names[v.Name], v.thinID = true, thinIDs[v.Name]
 		if v.Pool == d.cfg.ThinPool {
 			g.volumes = append(g.volumes, v)
 		}
 	}
-	slices.SortStableFunc(g.volumes, func(a, b logicalVolume) int {
-		return cmp.Compare(thinIDs[a.Name], thinIDs[b.Name])
-	})
+	slices.SortStableFunc(g.volumes, func(a, b logicalVolume) int { return cmp.Compare(a.thinID, b.thinID) })
 	if d.cfg.ThinPool == "" {
 		return g, nil
 	}

@@ -43,6 +43,8 @@ type Config struct {
 	BlockedCalls *storage.BlockedCalls
 	// Attachments is shared by the node's drivers. If it is nil, Detach knows only this driver's callers.
 	Attachments *storage.Attachments
+	// Locks is shared by the node's drivers. If it is nil, the driver gets its own.
+	Locks *storage.KeyedMutex
 }
 
 // Driver implements storage.Driver for thick volumes, which are zeroed when they are created or enlarged. It is safe
@@ -83,6 +85,7 @@ func New(cfg Config) (storage.Driver, error) {
 			"%q is not a valid thin pool name: use the name shown by `lvs`, without the volume group", cfg.ThinPool)
 	}
 	cfg.Attachments = cmp.Or(cfg.Attachments, new(storage.Attachments))
+	cfg.Locks = cmp.Or(cfg.Locks, new(storage.KeyedMutex))
 	d := &Driver{cfg: cfg, namingSem: make(chan struct{}, 1)}
 	if cfg.ThinPool != "" {
 		return Thin{d}, nil
@@ -286,7 +289,7 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 // checkNoClones rejects a base that has clones. The clones do not need it, but a template would lose a disk.
 func (d *Driver) checkNoClones(g volumeGroup, v logicalVolume) error {
 	for _, x := range g.volumes {
-		if storage.IsBase(v.Name) && x.Origin == v.Name {
+		if storage.IsBase(v.Name) && x.Origin == v.Name && !strings.HasPrefix(x.Name, viewPrefix) {
 			return model.Errorf(storage.ErrInUse, "volume %s is the base of %s: delete its linked clones first",
 				d.id(v.Name), d.id(x.Name))
 		}
@@ -304,6 +307,9 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 		}
 		if d.cfg.SafeRemove && d.cfg.ThinPool == "" {
 			return none, d.removeSafely(ctx, v)
+		}
+		if err := d.dropViews(ctx, g, v.Name); err != nil {
+			return none, err
 		}
 		var toRemove []string
 		if _, found := g.find(v.Name); found {

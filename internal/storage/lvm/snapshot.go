@@ -58,9 +58,11 @@ func (d Thin) Snapshot(ctx context.Context, volid, name string) error {
 }
 
 // snap creates a read-only snapshot that is not activated automatically.
-func (d Thin) snap(ctx context.Context, volume, name string) error {
-	return d.lvm(ctx, "lvcreate", "--yes", "--type", "thin", "--permission", "r", "--setactivationskip", "y",
-		"--name", name, d.fullName(volume))
+func (d Thin) snap(ctx context.Context, volume, name string, options ...string) error {
+	return d.lvm(ctx, append([]string{
+		"lvcreate", "--yes", "--type", "thin", "--permission", "r", "--setactivationskip", "y", "--name", name,
+		d.fullName(volume),
+	}, options...)...)
 }
 
 // writableSnap creates a writable volume with the content of another volume or a snapshot.
@@ -121,6 +123,9 @@ func (d Thin) Rollback(ctx context.Context, volid, name string) error {
 		if err := d.checkUnused(v); err != nil {
 			return err
 		}
+		if err := d.dropViews(ctx, g, volume); err != nil {
+			return err
+		}
 		part, err := storage.TempName()
 		if err != nil {
 			return d.storageError(err)
@@ -159,6 +164,9 @@ func (d Thin) MakeBase(ctx context.Context, volid string) (storage.Volume, error
 					volid, snapshotOf(have[0].Name, name))
 			}
 			if err := d.checkUnused(v); err != nil {
+				return storage.Volume{}, err
+			}
+			if err := d.dropViews(ctx, g, name); err != nil {
 				return storage.Volume{}, err
 			}
 			if err := d.rename(ctx, name, base); err != nil {

@@ -112,6 +112,8 @@ func Run(t *testing.T, s Setup) {
 		{"SnapshotMakerAppliesToOpenImage", openSnapshots},
 		{"AVolumeGrowsAndNeverShrinks", growing},
 		{"ASnapshotKeepsItsSize", grownRollback},
+		{"ViewChangesTurnOneViewIntoTheNext", viewChanges},
+		{"ViewsLeftByACrashObstructNothing", leftoverViews},
 		{"CloneLeavesBaseUnchanged", cloning},
 		{"ABaseIsNeverChanged", baseIsImmutable},
 		{"AVolumeIsReassignedToAnotherGuest", reassigning},

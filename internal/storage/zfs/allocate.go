@@ -187,20 +187,25 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, part string)
 	if err != nil {
 		return "", err
 	}
-	taken := map[string]bool{}
+	taken, prefix := map[string]bool{}, "vm-"
 	for _, x := range all {
-		taken[strings.TrimPrefix(strings.TrimPrefix(d.nameOf(x), "vm-"), "base-")] = true
+		_, disk, _ := strings.Cut(d.nameOf(x), "-")
+		if _, err := d.datasetName(d.cfg.Name + ":" + d.nameOf(x)); err == nil {
+			taken[disk] = true
+		} else if d.nameOf(x) == part && x.isSubvolume() {
+			prefix = "subvol-"
+		}
 	}
 	for n := range storage.MaxDisks {
 		disk := fmt.Sprintf("%s-disk-%d", a.VMID, n)
 		if taken[disk] || d.cfg.Reserved.Has(a.VMID, n) {
 			continue
 		}
-		if err := storage.RecordNewName(ctx, d.cfg.Name+":vm-"+disk); err != nil {
+		if err := storage.RecordNewName(ctx, d.cfg.Name+":"+prefix+disk); err != nil {
 			return "", err
 		}
-		if err := d.rename(ctx, part, "vm-"+disk); !errors.Is(err, storage.ErrExists) {
-			return "vm-" + disk, err
+		if err := d.rename(ctx, part, prefix+disk); !errors.Is(err, storage.ErrExists) {
+			return prefix + disk, err
 		}
 	}
 	return "", model.Errorf(storage.ErrExists, "guest %s already has %d volumes on storage %s: delete unused volumes",

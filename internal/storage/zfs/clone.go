@@ -17,7 +17,11 @@ func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, er
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	base := "base-" + strings.TrimPrefix(strings.TrimPrefix(name, "base-"), "vm-")
+	_, disk, _ := strings.Cut(name, "-")
+	base := "base-" + disk
+	if storage.IsSubvolume(volid) {
+		base = "basevol-" + disk
+	}
 	return d.call(ctx, func() (storage.Volume, error) {
 		if base != name {
 			if err := d.renameToBase(ctx, name, base); err != nil {
@@ -48,6 +52,9 @@ func (d *Driver) renameToBase(ctx context.Context, name, base string) error {
 	if len(have) > 0 {
 		return model.Invalidf("template", "%s:%s has snapshots (%s): delete them first",
 			d.cfg.Name, name, strings.Join(have, ", "))
+	}
+	if err := d.dropViews(ctx, name); err != nil {
+		return err
 	}
 	return d.rename(ctx, name, base)
 }
@@ -90,7 +97,7 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 			if err := l.clone(ctx, base+"@"+baseSnap, part); err != nil {
 				return err
 			}
-			if size := storage.RoundUp(a.Size, l.unit()); size > x.size {
+			if size := storage.RoundUp(a.Size, l.unit()); size > x.volumeSize() {
 				x, err := d.find(ctx, part)
 				if err != nil {
 					return err
@@ -129,7 +136,7 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (storage.So
 		if err != nil && r.part != "" {
 			err = errors.Join(err, d.destroyIfExists(ctx, r.part))
 		}
-		r.Source = storage.Source{File: path, Format: storage.Raw, Size: x.size}
+		r.Source = storage.Source{File: path, Format: x.format(), Size: x.volumeSize()}
 		if err == nil && x.zvol {
 			r.Used = d.dataSize(ctx, x)
 		}

@@ -17,6 +17,8 @@ import (
 //	vm-100-disk-0                  tank/vm-100-disk-0
 //	base-100-disk-0                tank/base-100-disk-0; clones originate from its snapshot @__base__
 //	base-100-disk-0/vm-101-disk-0  tank/vm-101-disk-0; accepted, but printed without the base
+//
+// The names of subvolumes have subvol and basevol in place of vm and base.
 
 const (
 	// sizeProperty holds the size of a file-based disk, so that it is known while the dataset is unmounted.
@@ -37,12 +39,14 @@ type dataset struct {
 	name            string // "tank/vm-100-disk-0"
 	zvol            bool
 	size            int64 // virtual size; 0 if the dataset is not a disk
+	quota           int64 // refquota; 0 if there is none
 	used, available int64
 	origin          string // origin snapshot of a clone; "" otherwise
 	mountpoint      string
 	mounted         bool
 	replica         bool
 	branch          bool
+	unreserved      bool   // unreservedProperty
 	originalName    string // nameProperty
 	resumeToken     string // resume token of an interrupted receive
 	encrypted       bool
@@ -50,13 +54,13 @@ type dataset struct {
 	keyUnavailable  bool // its encryption key is not loaded
 }
 
-func (x dataset) isVolume() bool { return x.size > 0 }
+func (x dataset) isVolume() bool { return x.size > 0 || x.isSubvolume() }
 
 // The properties that set parses. zfs-fuse lacks openZFSProperties.
 const (
 	datasetProperties = "type,volsize," + sizeProperty + ",used,available,origin,mountpoint,mounted," +
-		replicaProperty + "," + nameProperty + "," + branchProperty
-	openZFSProperties = ",encryption,keystatus,receive_resume_token,compression"
+		replicaProperty + "," + nameProperty + "," + branchProperty + ",refquota"
+	openZFSProperties = ",encryption,keystatus,receive_resume_token,compression," + unreservedProperty
 )
 
 func (x *dataset) set(property, value string) {
@@ -69,6 +73,10 @@ func (x *dataset) set(property, value string) {
 		x.zvol = value == "volume"
 	case "volsize", sizeProperty:
 		x.size = number
+	case "refquota":
+		x.quota = number
+	case unreservedProperty:
+		x.unreserved = value == "on"
 	case "used":
 		x.used = number
 	case "available":
@@ -186,7 +194,7 @@ func (d *Driver) datasetName(volid string) (name string, err error) {
 func (d *Driver) volume(x dataset) storage.Volume {
 	name := d.nameOf(x)
 	v := storage.Volume{
-		ID: d.cfg.Name + ":" + name, Format: storage.Raw, Size: x.size, Used: x.used, Content: storage.Images,
+		ID: d.cfg.Name + ":" + name, Format: x.format(), Size: x.volumeSize(), Used: x.used, Content: storage.Images,
 	}
 	_, v.VMID, _ = storage.SplitBlock(d.cfg.Name, v.ID)
 	if base, _, clone := strings.Cut(strings.TrimPrefix(x.origin, d.cfg.Pool+"/"), "@"); clone && storage.IsBase(base) {
@@ -202,7 +210,8 @@ func (d *Driver) checkNoClones(ctx context.Context, name string) error {
 		return err
 	}
 	for _, x := range all {
-		if x.branch || !strings.HasPrefix(x.origin, d.fullName(name)+"@") {
+		ofView := strings.HasPrefix(d.nameOf(x), viewClonePrefix)
+		if x.branch || ofView || !strings.HasPrefix(x.origin, d.fullName(name)+"@") {
 			continue
 		}
 		if storage.IsTempName(d.nameOf(x)) {

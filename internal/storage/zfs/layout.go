@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// layout is how volumes are stored in the pool: as zvols or as files.
+// layout is how volumes are stored in the pool: as zvols, as files or as subvolumes.
 type layout interface {
 	// create creates the dataset for a zeroed volume of size bytes.
 	create(ctx context.Context, name string, size int64) error
@@ -71,6 +71,8 @@ func (d *Driver) isOpenZFS(ctx context.Context) (bool, error) {
 func (d *Driver) layoutOf(x dataset) layout {
 	if x.zvol {
 		return zvols{d}
+	} else if x.isSubvolume() {
+		return subvolumes{d}
 	}
 	return files{d}
 }
@@ -286,13 +288,17 @@ func (d *Driver) lock(ctx context.Context, name string) (release func(), err err
 	if err != nil {
 		return nil, err
 	}
+	if x.isSubvolume() {
+		return d.lockSubvolume(path, name)
+	}
 	var f *os.File
 	err = d.retryWhileBusy(ctx, func() error {
 		// On a device, O_EXCL fails if the kernel itself uses it, for a mount or below another device.
 		f, err = sys.OpenDisk(ctx, path, os.O_RDWR|syscall.O_EXCL)
 		if errors.Is(err, syscall.EBUSY) {
-			return fmt.Errorf("%w; if `lsblk %s` shows that this node has activated the guest's volume group or RAID, "+
-				"deactivate it and run `zfs set %s %s`", d.inUse(name), path, hidePartitions, x.name)
+			return fmt.Errorf("%w; if no guest uses it and `lsblk %s` shows that this node has activated the guest's "+
+				"volume group or RAID, deactivate it and run `zfs set %s %s`", d.inUse(name), path, hidePartitions,
+				x.name)
 		}
 		return err
 	})

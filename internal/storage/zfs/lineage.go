@@ -59,7 +59,11 @@ func (d *Driver) withLineage(ctx context.Context, volid string, f func(x dataset
 func (d *Driver) lineage(ctx context.Context, x dataset) (storage.Lineage, error) {
 	l := storage.Lineage{Replica: x.replica}
 	types, id := "snapshot", idProperty
-	if x.zvol {
+	openZFS, err := d.isOpenZFS(ctx)
+	if err != nil {
+		return l, err
+	}
+	if x.zvol || x.isSubvolume() && openZFS {
 		types, id = "snapshot,bookmark", "guid"
 	}
 	out, err := d.zfs(ctx, "list", "-H", "-r", "-d", "1", "-t", types, "-o", "name,"+id, x.name)
@@ -68,9 +72,9 @@ func (d *Driver) lineage(ctx context.Context, x dataset) (storage.Lineage, error
 		if id == "-" {
 			id = ""
 		}
-		if _, snapshot, ok := strings.Cut(name, "@"); ok {
+		if _, snapshot, ok := strings.Cut(name, "@"); ok && !isView(snapshot) {
 			l.Marks = append(l.Marks, storage.Mark{Snapshot: snapshot, ID: id})
-		} else if _, bookmark, ok := strings.Cut(name, "#"); ok {
+		} else if _, bookmark, ok := strings.Cut(name, "#"); ok && !isView(bookmark) {
 			l.Bookmarks = append(l.Bookmarks, storage.Mark{Snapshot: bookmark, ID: id})
 		}
 	}
@@ -101,7 +105,7 @@ func (d *Driver) Bookmark(ctx context.Context, volid, snapshot, bookmark string)
 			return err
 		}
 		x, err := d.find(ctx, name)
-		if err != nil || !x.zvol {
+		if err != nil || !x.zvol && !x.isSubvolume() {
 			return err
 		}
 		l, err := d.lineage(ctx, x)

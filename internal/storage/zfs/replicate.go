@@ -19,6 +19,9 @@ import (
 func (d *Driver) SendSince(ctx context.Context, volid, from, to string, w io.Writer) error {
 	return d.withLineage(ctx, volid, func(x dataset, l storage.Lineage) error {
 		p := streamHeader{Zvol: x.zvol, From: idOf(l.Marks, from), To: idOf(l.Marks, to)}
+		if p.Subvolume = x.isSubvolume(); p.Subvolume {
+			p.Size = x.quota
+		}
 		base := "@" + from
 		if p.From == "" {
 			p.From, base = idOf(l.Bookmarks, from), "#"+from
@@ -27,7 +30,7 @@ func (d *Driver) SendSince(ctx context.Context, volid, from, to string, w io.Wri
 		case p.To == "":
 			return d.noSnapshotError(volid, to)
 		case from == "":
-			p.Size = x.size
+			p.Size = x.volumeSize()
 			if !x.uncompressed { // otherwise the target may need much less
 				p.MinSpace = d.numericProperty(ctx, x.name+"@"+to, "referenced")
 			}
@@ -240,6 +243,11 @@ func (d *Driver) receiveChanges(ctx context.Context, x dataset, p streamHeader, 
 			return err
 		}
 	}
+	if x.isSubvolume() && p.Size != x.quota { // an incremental stream has no properties, and might not fit
+		if err := (subvolumes{d}).setQuota(ctx, x, p.Size); err != nil && (p.Size == 0 || p.Size > x.quota) {
+			return err
+		}
+	}
 	// Without -F, ZFS refuses if even a timestamp has changed since the snapshot.
 	receiveErr := d.receiveResumable(ctx, p, content, "-F", x.name)
 	// Check the result rather than the exit code, because zfs-fuse may report an error after it has succeeded.
@@ -314,6 +322,9 @@ func (d *Driver) Rename(ctx context.Context, volid, to string) error {
 	}
 	return d.callNoResult(ctx, func() error {
 		if _, err := d.find(ctx, name); err != nil {
+			return err
+		}
+		if err := d.dropViews(ctx, name); err != nil {
 			return err
 		}
 		return d.rename(ctx, name, next)

@@ -19,7 +19,9 @@ import (
 
 // streamHeader is the first piece of a stream.
 type streamHeader struct {
-	Zvol bool `json:"zvol"` // false for a file in a dataset
+	Zvol bool `json:"zvol"` // false for a file system
+	// Subvolume means that the file system has a container's files, and no image. Size is then always its limit.
+	Subvolume bool `json:"subvolume,omitempty"`
 	// From and To are the Lineage IDs of the base and target snapshots. From is "" for a full stream.
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
@@ -99,14 +101,7 @@ func (d *Driver) send(ctx context.Context, to io.Writer, p streamHeader, args ..
 	if err := w.piece(head); err != nil {
 		return err
 	}
-	args = append([]string{"send"}, args...)
-	if p.Zvol {
-		err = d.command(ctx, nil, w, args...)
-	} else {
-		// If an incremental send is interrupted, zfs-fuse keeps the base snapshot busy until it restarts.
-		draining := &drainingWriter{ctx: ctx, to: w}
-		err = cmp.Or(d.command(context.WithoutCancel(ctx), nil, draining, args...), draining.err)
-	}
+	err = d.runSend(ctx, w, args...)
 	switch {
 	case w.err != nil: // the reader's error is more precise than that of ZFS
 		return w.err
@@ -114,6 +109,19 @@ func (d *Driver) send(ctx context.Context, to io.Writer, p streamHeader, args ..
 		return d.storageError(err)
 	}
 	return w.piece(nil)
+}
+
+// runSend runs `zfs send args…`.
+func (d *Driver) runSend(ctx context.Context, w io.Writer, args ...string) error {
+	args = append([]string{"send"}, args...)
+	if openZFS, err := d.isOpenZFS(ctx); err != nil {
+		return err
+	} else if openZFS {
+		return d.command(ctx, nil, w, args...)
+	}
+	// If an incremental send is interrupted, zfs-fuse keeps the base snapshot busy until it restarts.
+	draining := &drainingWriter{ctx: ctx, to: w}
+	return cmp.Or(d.command(context.WithoutCancel(ctx), nil, draining, args...), draining.err)
 }
 
 // sendEstimated is send for a stream of an estimated length, which is 0 if it is unknown.
@@ -173,7 +181,7 @@ func (d *Driver) receive(ctx context.Context, p streamHeader, content *pieceRead
 	if err != nil {
 		return err
 	}
-	if _, zvol := l.(zvols); zvol != p.Zvol {
+	if _, zvol := l.(zvols); zvol != p.Zvol && !p.Subvolume {
 		return model.Invalidf("volume", "one node uses OpenZFS and the other zfs-fuse, whose disk layouts are "+
 			"incompatible: use `sauh vm disk move` to move the volume to a storage that both nodes can access")
 	}
@@ -215,6 +223,9 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 			volid)
 	}
 	return d.callNoResult(ctx, func() error {
+		if err := cmp.Or(d.checkNoChildren(ctx, name), d.dropViews(ctx, name)); err != nil {
+			return err
+		}
 		release, err := d.lock(ctx, name)
 		if err != nil {
 			return err
@@ -242,7 +253,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 			options = append(options, "-w")
 		}
 		estimate := d.Estimate(ctx, volid, "", sendSnap) + d.numericProperty(ctx, d.fullName(name), "usedbysnapshots")
-		err = d.sendEstimated(ctx, to, estimate, streamHeader{Zvol: x.zvol},
+		err = d.sendEstimated(ctx, to, estimate, streamHeader{Zvol: x.zvol, Subvolume: x.isSubvolume()},
 			append(options, d.fullName(name)+"@"+sendSnap)...)
 		return errors.Join(err, d.dropSnapshot(ctx, name, sendSnap))
 	})

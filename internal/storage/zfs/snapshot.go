@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/host/sys"
@@ -46,7 +48,8 @@ func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) 
 	return d.call(ctx, func() ([]string, error) { return d.snapshots(ctx, name) })
 }
 
-// snapshots lists a volume's snapshots, oldest first, including those of other programs but not Send's temporary one.
+// snapshots lists a volume's snapshots, oldest first, including those of other programs but not views or Send's
+// temporary one.
 func (d *Driver) snapshots(ctx context.Context, name string) ([]string, error) {
 	if _, err := d.find(ctx, name); err != nil {
 		return nil, err
@@ -62,7 +65,7 @@ func (d *Driver) listSnapshots(ctx context.Context, name string) ([]string, erro
 	}
 	var names []string
 	for line := range strings.Lines(out) {
-		if _, snap, ok := strings.Cut(strings.TrimSpace(line), "@"); ok && snap != sendSnap {
+		if _, snap, ok := strings.Cut(strings.TrimSpace(line), "@"); ok && snap != sendSnap && !isView(snap) {
 			names = append(names, snap)
 		}
 	}
@@ -110,6 +113,9 @@ func (d *Driver) flush(ctx context.Context, name string) error {
 		return d.storageError(err)
 	}
 	defer f.Close()
+	if x.isSubvolume() {
+		return d.storageError(unix.Syncfs(int(f.Fd())))
+	}
 	return d.storageError(f.Sync())
 }
 
@@ -175,6 +181,9 @@ func (d *Driver) RollsBackToNewestOnly() {}
 
 // rollBack rolls a volume back and destroys its later snapshots.
 func (d *Driver) rollBack(ctx context.Context, volume, snapshot string) error {
+	if err := d.dropViews(ctx, volume); err != nil {
+		return err
+	}
 	x, err := d.find(ctx, volume)
 	if err != nil {
 		return err
@@ -211,15 +220,15 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, _ bool) e
 		}
 		l := d.layoutOf(x)
 		size := storage.RoundUp(size, l.unit())
-		if size < x.size {
+		if size < x.volumeSize() {
 			return model.Invalidf("size",
 				"%s is already %s, and shrinking a disk is not supported: it would truncate the file system",
-				volid, units.FormatBytes(x.size))
+				volid, units.FormatBytes(x.volumeSize()))
 		}
-		if size == x.size {
+		if size == x.volumeSize() {
 			return nil
 		}
-		if err := d.checkSpace(d.requiredSpace(l, size, size-x.size), x); err != nil {
+		if err := d.checkSpace(d.requiredSpace(l, size, size-x.size), x); err != nil && !x.isSubvolume() {
 			return err
 		}
 		return l.grow(ctx, x, size)

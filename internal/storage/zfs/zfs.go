@@ -1,6 +1,7 @@
 // Package zfs stores guests' disks in a ZFS pool, like Proxmox VE's storage type zfspool: POOL/vm-<vmid>-disk-<n>.
 //
-// With OpenZFS, a disk is a zvol. zfs-fuse has no zvols, so there a disk is the file disk.raw in its own dataset. The
+// With OpenZFS, a disk is a zvol. zfs-fuse has no zvols, so there a disk is the file disk.raw in its own dataset. A
+// container's volume from Proxmox VE, POOL/subvol-<vmid>-disk-<n>, is a dataset with the container's files. The
 // package does not create or import pools, and does not decide which node may write a volume.
 //
 // Invariants: a volume gets its final name only when it is complete; a failed operation leaves nothing behind; only
@@ -171,28 +172,32 @@ func (d *Driver) Lookup(ctx context.Context, volid string) (storage.Format, erro
 		if err != nil {
 			return "", err
 		}
-		return storage.Raw, d.checkKey(x)
+		return x.format(), d.checkKey(x)
 	})
 }
 
-// Attach implements storage.Driver. It mounts a dataset of zfs-fuse if necessary.
+// Attach implements storage.Driver. It mounts a file system if necessary.
 func (d *Driver) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
 	name, err := d.datasetName(volid)
 	if err != nil {
 		return storage.Attachment{}, err
 	}
-	return d.query(ctx, d.cfg.BlockedCalls, "attach", func() (a storage.Attachment, err error) {
-		x, err := d.find(ctx, name)
-		if err != nil {
-			return a, err
-		}
-		a = storage.Attachment{Kind: storage.KindFile, Format: storage.Raw}
-		if x.zvol {
-			a.Kind = storage.KindDevice
-		}
-		a.Path, err = d.layoutOf(x).open(ctx, x)
+	return d.query(ctx, d.cfg.BlockedCalls, "attach", func() (storage.Attachment, error) { return d.attach(ctx, name) })
+}
+
+func (d *Driver) attach(ctx context.Context, name string) (a storage.Attachment, err error) {
+	x, err := d.find(ctx, name)
+	if err != nil {
 		return a, err
-	})
+	}
+	a = storage.Attachment{Kind: storage.KindFile, Format: x.format()}
+	if x.zvol {
+		a.Kind = storage.KindDevice
+	} else if x.isSubvolume() {
+		a.Kind = storage.KindDirectory
+	}
+	a.Path, err = d.layoutOf(x).open(ctx, x)
+	return a, err
 }
 
 // Detach implements storage.Driver. A zvol has its device as long as it exists. A dataset of zfs-fuse stays mounted,
@@ -232,7 +237,7 @@ func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 		return err
 	}
 	return d.callNoResult(ctx, func() error {
-		if err := d.checkNoClones(ctx, name); err != nil {
+		if err := cmp.Or(d.checkNoClones(ctx, name), d.checkNoChildren(ctx, name)); err != nil {
 			return err
 		}
 		release, err := d.lock(ctx, name)
@@ -250,7 +255,10 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 		return err
 	}
 	return d.callNoResult(ctx, func() error {
-		if err := d.checkNoClones(ctx, name); err != nil {
+		if err := cmp.Or(d.checkNoClones(ctx, name), d.checkNoChildren(ctx, name)); err != nil {
+			return err
+		}
+		if err := d.dropViews(ctx, name); err != nil {
 			return err
 		}
 		return d.destroy(ctx, name)

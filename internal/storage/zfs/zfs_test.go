@@ -249,7 +249,7 @@ func TestCloneIsFoundWithAndWithoutBasePrefix(t *testing.T) {
 		"tank:base-100-disk-0/vm-101-disk-0": "vm-101-disk-0",
 		"tank:vm-100-disk-0/vm-101-disk-0":   "",
 		"tank:vm-100-disk-0@one":             "",
-		"tank:subvol-100-disk-0":             "",
+		"tank:basevol-100-a/subvol-101-a":    "subvol-101-a",
 		"tank:vm-99-disk-0":                  "",
 		"tank:sauh-part-1-1-X":               "",
 	} {
