@@ -49,12 +49,16 @@ type Source struct {
 	// Images has the content of each of Disks, by device. A target uses one at a time. It may get ErrDiscarded if it
 	// does not read them in ascending order.
 	Images map[string]Image
-	// Tree is a container's files. It is for targets that keep archives, and replaces Images.
+	// Tree is a container's files. It replaces Images, and is required for a container's archive.
 	Tree *Tree
 }
 
 // Extent is a range of an image, in bytes.
-type Extent struct{ Offset, Length int64 }
+type Extent struct {
+	Offset, Length int64
+	// Zero means that a changed range is known to read as zeroes.
+	Zero bool
+}
 
 // Image is a disk that does not change while it is read. It is not safe for concurrent use, but ReadAt may be called
 // during an iteration. Extents ascend and do not overlap.
@@ -84,7 +88,7 @@ type Destination struct {
 	// Disks are images that read as zeroes and are at least as large as the disks in the backup, by device. Zeroes
 	// need not be written. The writers are not safe for concurrent use.
 	Disks map[string]io.WriterAt
-	// Tree receives the files of a container's archive.
+	// Tree receives the files of a backup that has a tree.
 	Tree *Tree
 }
 

@@ -152,7 +152,7 @@ func TestMaintenanceFreesADeletedCorruptBackup(t *testing.T) {
 	if got := f.packBytes(); got > 2*mib {
 		t.Errorf("%d bytes of data are left, want about 1 MiB", got)
 	}
-	equal(t, "temporary file", tree(t, f.at.Path)["p/1.f.tmp.2"], "")
+	equal(t, "temporary file", describeDir(t, f.at.Path)["p/1.f.tmp.2"], "")
 	f.wantRestored(first, earlier)
 }
 

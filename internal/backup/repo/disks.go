@@ -21,23 +21,33 @@ const (
 	indexCacheSize = 1 << 18
 )
 
-// OpenDisks opens the disks of a backup for random access. They read only the chunks that are asked for, until ctx ends
-// or the caller closes them. The errors are those of backup.Target.
-func OpenDisks(ctx context.Context, at backup.Repository, name string) ([]backup.DiskReader, io.Closer, error) {
-	t, err := open(ctx, at, defaults())
-	if err != nil {
-		return nil, nil, err
-	}
-	disks, err := t.openDisks(ctx, name)
-	if err != nil {
-		return nil, nil, errors.Join(err, t.Close())
-	}
-	return disks, t, nil
+// Content is an open backup, which has either Disks or Files.
+type Content struct {
+	io.Closer
+	Disks []backup.DiskReader
+	Files *Files
 }
 
-func (t *target) openDisks(ctx context.Context, name string) (disks []backup.DiskReader, err error) {
+// OpenContent opens a backup for reading parts of it. Disks read only the chunks that are asked for, until ctx ends or
+// the caller closes the result. The errors are those of backup.Target.
+func OpenContent(ctx context.Context, at backup.Repository, name string) (Content, error) {
+	t, err := open(ctx, at, defaults())
+	if err != nil {
+		return Content{}, err
+	}
 	r, err := t.findRecord(ctx, name)
-	shared := &randomAccess{target: t, name: name}
+	if err != nil {
+		return Content{}, errors.Join(err, t.Close())
+	}
+	c := Content{Closer: t, Disks: t.openDisks(ctx, r)}
+	if len(r.Tree) > 0 {
+		c.Files = &Files{t, name, r.Tree[0]}
+	}
+	return c, nil
+}
+
+func (t *target) openDisks(ctx context.Context, r record) (disks []backup.DiskReader) {
+	shared := &randomAccess{target: t, name: r.name()}
 	shared.chunks.capacity, shared.indexes.capacity = chunkCacheSize, indexCacheSize
 	for _, d := range r.Disks {
 		disks = append(disks, backup.DiskReader{
@@ -45,7 +55,7 @@ func (t *target) openDisks(ctx context.Context, name string) (disks []backup.Dis
 			ReaderAt: randomDisk{shared, ctx, span{Length: d.Size, Object: d.Object}},
 		})
 	}
-	return disks, err
+	return disks
 }
 
 func (t *target) findRecord(ctx context.Context, name string) (r record, err error) {

@@ -29,10 +29,9 @@ import (
 func TestAReadAfterCloseFailsAndIsNotDamage(t *testing.T) {
 	f := newDirectoryFixture(t)
 	name := f.write(100, 1, backuptest.NewImage(mib).Fill(1, 0, mib)).Info.Name
-	disks, closer, err := OpenDisks(t.Context(), f.at, name)
-	testutil.Must(t, err)
-	testutil.Must(t, closer.Close())
-	_, err = disks[0].ReadAt(make([]byte, 1), 0)
+	content := testutil.Value(OpenContent(t.Context(), f.at, name))(t)
+	testutil.Must(t, content.Close())
+	_, err := content.Disks[0].ReadAt(make([]byte, 1), 0)
 	testutil.WantErrorWith(t, err, model.ErrUnavailable, "has been closed")
 }
 
@@ -42,7 +41,7 @@ func TestOpenDisksReadAnyRangeAndReportLostData(t *testing.T) {
 	image := backuptest.NewImage(size).Fill(1, segmentSize-mib, mib).Fill(2, 2*segmentSize, 1000)
 	var name string
 	packs := f.addedBlobs("p", func() { name = f.write(100, 1, image).Info.Name })
-	disk := testutil.Value(f.openDisks(t.Context(), name))(t)[0]
+	disk := f.openDisks(t.Context(), testutil.Value(f.findRecord(t.Context(), name))(t))[0]
 	for _, e := range [][2]int64{{0, 1}, {segmentSize - mib - 7, 2 * mib}, {2*segmentSize - 5, 1005}, {size, 0}} {
 		got, want := make([]byte, e[1]), make([]byte, e[1])
 		testutil.Value(disk.ReadAt(got, e[0]))(t)
@@ -54,7 +53,7 @@ func TestOpenDisksReadAnyRangeAndReportLostData(t *testing.T) {
 		t.Error("a read beyond the end succeeds")
 	}
 
-	disk = testutil.Value(f.openDisks(t.Context(), name))(t)[0]
+	disk = f.openDisks(t.Context(), testutil.Value(f.findRecord(t.Context(), name))(t))[0]
 	for _, pack := range packs {
 		testutil.Must(t, os.Remove(pack))
 	}
@@ -98,7 +97,7 @@ func restoreOneFile(t testing.TB, sizeMiB int64) float64 {
 	at.Cache = t.TempDir()
 	target := testutil.Value(open(t.Context(), at, set))(t)
 	defer target.Close()
-	disks := testutil.Value(target.openDisks(t.Context(), backedUp.Info.Name))(t)
+	disks := target.openDisks(t.Context(), testutil.Value(target.findRecord(t.Context(), backedUp.Info.Name))(t))
 	o := backup.BrowseOptions{Cache: t.TempDir(), User: model.VMID(98).User(), Emulate: true}
 	b := singlefiles.New(guestfs.Open(disks, o))
 	defer b.Close()

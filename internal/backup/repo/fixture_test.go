@@ -155,8 +155,8 @@ func equal(t *testing.T, what string, got, want any) {
 	}
 }
 
-// tree describes everything below dir, by relative path.
-func tree(t *testing.T, dir string) map[string]string {
+// describeDir describes everything below dir, by relative path.
+func describeDir(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	testutil.Must(t, filepath.Walk(dir, func(name string, info fs.FileInfo, err error) error {

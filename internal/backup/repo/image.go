@@ -148,7 +148,8 @@ func aligned(extents iter.Seq2[backup.Extent, error], size int64) iter.Seq2[back
 			done = max(done, e.Offset/chunkSize*chunkSize)
 			for end := min(size, pieces(last, chunkSize)*chunkSize); done < end; {
 				next := min(end, (done/readSize+1)*readSize)
-				if !yield(backup.Extent{Offset: done, Length: next - done}, nil) {
+				zero := e.Zero && done >= e.Offset && next <= last && next%chunkSize == 0
+				if !yield(backup.Extent{Offset: done, Length: next - done, Zero: zero}, nil) {
 					return
 				}
 				done = next
@@ -191,6 +192,12 @@ func (w *imageWriter) work(buffer []byte, f func() error) {
 }
 
 func (w *imageWriter) copy(ctx context.Context, s *segment, e backup.Extent) error {
+	if e.Zero {
+		for at := e.Offset; at < e.Offset+e.Length; at += chunkSize {
+			s.chunks[(at-s.span.Start)/chunkSize].Object = w.zeroChunk
+		}
+		return context.Cause(ctx)
+	}
 	buffer := <-w.buffers
 	if ctx.Err() != nil {
 		return context.Cause(ctx)

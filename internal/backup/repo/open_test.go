@@ -30,13 +30,13 @@ func openError(t *testing.T, at backup.Repository) error {
 func TestAWrongPasswordChangesNothing(t *testing.T) {
 	f := newDirectoryFixture(t)
 	f.write(100, 0, filledImage(1, mib))
-	before := tree(t, f.at.Path)
+	before := describeDir(t, f.at.Path)
 	wrong := f.at
 	wrong.Password = "wrong"
 	testutil.WantErrorWith(t, openError(t, wrong), backup.ErrPassword, "wrong password")
 	testutil.WantErrorWith(t, Init(t.Context(), wrong), backup.ErrPassword, "wrong password")
 	testutil.Must(t, Init(t.Context(), f.at))
-	equal(t, "files", tree(t, f.at.Path), before)
+	equal(t, "files", describeDir(t, f.at.Path), before)
 }
 
 func TestOpenCreatesNothing(t *testing.T) {
@@ -44,7 +44,7 @@ func TestOpenCreatesNothing(t *testing.T) {
 	at := repotest.Directory(t, dir)
 	for _, at.Path = range []string{at.Path, dir} {
 		testutil.WantErrorWith(t, openError(t, at), model.ErrUnavailable, "mounted")
-		equal(t, "files", tree(t, dir), map[string]string{})
+		equal(t, "files", describeDir(t, dir), map[string]string{})
 	}
 }
 
@@ -53,9 +53,9 @@ func TestInitRefusesADirectoryWithOtherFiles(t *testing.T) {
 	at := repotest.Directory(t, "")
 	testutil.Must(t, os.MkdirAll(filepath.Join(at.Path, "lost+found"), 0o700))
 	testutil.Must(t, os.Mkdir(filepath.Join(at.Path, "images"), 0o700))
-	before := tree(t, at.Path)
+	before := describeDir(t, at.Path)
 	testutil.WantErrorWith(t, Init(t.Context(), at), model.ErrExists, `"images"`)
-	equal(t, "files", tree(t, at.Path), before)
+	equal(t, "files", describeDir(t, at.Path), before)
 	testutil.Must(t, os.Remove(filepath.Join(at.Path, "images")))
 	testutil.Must(t, Init(t.Context(), at))
 }
@@ -116,7 +116,7 @@ func TestTheCacheMayBeDeletedOrDamaged(t *testing.T) {
 	testutil.Must(t, os.RemoveAll(f.at.Cache))
 	f.wantRestored(first, image)
 	testutil.Must(t, openError(t, f.at))
-	for name := range tree(t, f.at.Cache) {
+	for name := range describeDir(t, f.at.Cache) {
 		if name = filepath.Join(f.at.Cache, name); strings.HasSuffix(name, ".sndx") {
 			testutil.Must(t, os.Remove(name)) // f has it mapped
 			testutil.Must(t, os.WriteFile(name, []byte("garbage"), 0o600))

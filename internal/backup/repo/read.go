@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/backup/tree"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -52,11 +53,8 @@ func (t *target) loadFiles(ctx context.Context, r record) (map[string][]byte, er
 }
 
 func (t *target) Read(ctx context.Context, name string, dst backup.Destination) error {
-	if dst.Tree != nil {
-		return model.Invalidf("storage", "a repository stores a container's volumes, not its file tree")
-	}
 	phase := model.PhaseRestore
-	if len(dst.Disks) == 0 {
+	if len(dst.Disks) == 0 && dst.Tree == nil {
 		phase = model.PhaseVerify
 	}
 	read := func(t *target) error {
@@ -65,11 +63,17 @@ func (t *target) Read(ctx context.Context, name string, dst backup.Destination) 
 			if err != nil {
 				return err
 			}
+			if dst.Tree != nil && len(r.Tree) == 0 {
+				return model.Invalidf("storage", "backup %s has a container's volumes, not its file tree", name)
+			}
 			storage.Phase(ctx, phase)
-			return t.read(ctx, r, dst.Disks)
+			if err := t.read(ctx, r, dst.Disks); err != nil || len(r.Tree) == 0 {
+				return err
+			}
+			return t.readTree(ctx, r.Tree[0], func(files io.Reader) error { return tree.Extract(ctx, files, dst.Tree) })
 		})
 	}
-	if len(dst.Disks) > 0 {
+	if phase == model.PhaseRestore {
 		return t.recordDamage(ctx, name, read(t))
 	}
 	// A restore may use a cached index or catalog. A verification must read them from the target.

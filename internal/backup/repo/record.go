@@ -36,12 +36,14 @@ const (
 
 // record is the immutable metadata of a backup.
 type record struct {
-	Type     backup.Type `json:"type"`
-	VMID     model.VMID  `json:"vmid"`
-	Time     int64       `json:"time"` // Unix seconds
-	Files    []part      `json:"files,omitempty"`
-	Disks    []part      `json:"disks,omitempty"`
-	Identity string      `json:"identity,omitempty"`
+	Type  backup.Type `json:"type"`
+	VMID  model.VMID  `json:"vmid"`
+	Time  int64       `json:"time"` // Unix seconds
+	Files []part      `json:"files,omitempty"`
+	Disks []part      `json:"disks,omitempty"`
+	// Tree has one part if the backup has a container's files instead of disks.
+	Tree     []part `json:"tree,omitempty"`
+	Identity string `json:"identity,omitempty"`
 	// Generation is the repository's damage generation when the backup was written; see [damage].
 	Generation string `json:"generation,omitempty"`
 
@@ -136,7 +138,7 @@ func (c *catalog) checkIntact() error {
 
 func (c *catalog) info(r record) backup.Info {
 	info := backup.Info{Name: r.name(), Type: r.Type, VMID: r.VMID, Time: r.time(), Format: "kopia-" + typeName(r.Type)}
-	if info.Size = totalSize(r.Disks); len(r.Disks) == 0 {
+	if info.Size = totalSize(r.Disks) + totalSize(r.Tree); len(r.Disks)+len(r.Tree) == 0 {
 		info.Size = totalSize(r.Files)
 	}
 	if info.Identity = r.Identity; r.Identity == "" {

@@ -26,7 +26,7 @@ func (p *pass) checkReferences(ctx context.Context, c *catalog, root object.ID) 
 			}
 		}
 	}
-	for _, f := range slices.Concat(p.record.Files, p.record.Disks, []part{{Object: root}}) {
+	for _, f := range slices.Concat(p.record.Files, p.record.Disks, p.record.Tree, []part{{Object: root}}) {
 		workers.Go(func() error { return check.object(ctx, f.Object) })
 	}
 	return workers.Wait()

@@ -77,8 +77,8 @@ func validate(src backup.Source) error {
 	if typeName(src.Type) == "" || src.Time.IsZero() {
 		return model.Invalidf("type", "a backup requires a known type and a time")
 	}
-	if src.Tree != nil {
-		return model.Invalidf("storage", "a repository stores a container's volumes, not its file tree")
+	if src.Tree != nil && (src.Type != backup.Container || len(src.Disks) > 0) {
+		return model.Invalidf("type", "only a container has a file tree, in place of its disks")
 	}
 	names := slices.Collect(maps.Keys(src.Files))
 	for _, d := range src.Disks {
@@ -157,6 +157,11 @@ func (p *pass) run(ctx context.Context, session kopia.DirectRepositoryWriter) er
 			return fmt.Errorf("back up %s: %w", d.Device, err)
 		}
 	}
+	if p.src.Tree != nil {
+		if err := p.writeTree(ctx); err != nil {
+			return err
+		}
+	}
 	root, err := p.writeDirectory(ctx, p.record)
 	if err != nil {
 		return err
@@ -194,6 +199,10 @@ func (p *pass) base(d backup.Disk) (base record, disk part, isParent bool) {
 	return base, disk, false
 }
 
+func (p *pass) threads() int {
+	return min(cmp.Or(max(p.options.Threads, 0), runtime.GOMAXPROCS(0)), maxThreads)
+}
+
 func (p *pass) writeDisk(ctx context.Context, d backup.Disk) (err error) {
 	var total int64
 	for _, d := range p.src.Disks {
@@ -202,7 +211,7 @@ func (p *pass) writeDisk(ctx context.Context, d backup.Disk) (err error) {
 	before := totalSize(p.record.Disks)
 	w := &imageWriter{
 		writer: p.writer, image: p.src.Images[d.Device], size: d.Size,
-		threads:  min(cmp.Or(max(p.options.Threads, 0), runtime.GOMAXPROCS(0)), maxThreads),
+		threads:  p.threads(),
 		progress: func(offset int64) { operationOf(ctx).progress(ctx, before+offset, total) },
 		checkpoint: func(ctx context.Context, written func() []span) error {
 			return p.saveCheckpoint(ctx, d.Device, written)
@@ -244,7 +253,7 @@ func (p *pass) writeDirectory(ctx context.Context, r record) (*snapshot.DirEntry
 		StreamType: "kopia:directory",
 		Summary:    &fs.DirectorySummary{TotalDirCount: 1, MaxModTime: modified},
 	}
-	for suffix, parts := range map[string][]part{"": r.Files, imageSuffix: r.Disks} {
+	for suffix, parts := range map[string][]part{"": slices.Concat(r.Files, r.Tree), imageSuffix: r.Disks} {
 		for _, f := range parts {
 			dir.Entries = append(dir.Entries, &snapshot.DirEntry{
 				Name: f.Name + suffix, Type: snapshot.EntryTypeFile, Permissions: 0o600, FileSize: f.Size,

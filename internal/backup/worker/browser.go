@@ -37,22 +37,25 @@ func (Local) Browse(
 		}
 		return files.New(files.Indexed(a)), nil
 	}
-	if err := guestfs.Installed(); err != nil {
-		return nil, err
-	}
-	disks, repository, err := repo.OpenDisks(ctx, *at.Repository, name)
+	content, err := repo.OpenContent(ctx, *at.Repository, name)
 	if err != nil {
 		return nil, err
 	}
-	return diskBrowser{files.New(guestfs.Open(disks, o)), repository}, nil
+	if content.Files != nil {
+		return repositoryBrowser{files.New(files.Indexed(content.Files)), content}, nil
+	}
+	if err := guestfs.Installed(); err != nil {
+		return nil, errors.Join(err, content.Close())
+	}
+	return repositoryBrowser{files.New(guestfs.Open(content.Disks, o)), content}, nil
 }
 
-type diskBrowser struct {
+type repositoryBrowser struct {
 	backup.Browser
 	repository io.Closer
 }
 
-func (b diskBrowser) Close() error { return errors.Join(b.Browser.Close(), b.repository.Close()) }
+func (b repositoryBrowser) Close() error { return errors.Join(b.Browser.Close(), b.repository.Close()) }
 
 // browse is the worker's side of [Process.Browse].
 func (r *request) browse(ctx context.Context) error {
