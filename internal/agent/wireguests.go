@@ -32,6 +32,7 @@ import (
 	"sauh.dev/sauh/internal/ha/heartbeat"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // wireLocks creates the locks and tasks of guests, and the HA resource list.
@@ -172,6 +173,7 @@ func (l *runtimeLayer) wireRuntimes(up *Member, a *Agent) (containers *lxcct.Run
 	})
 	containers = lxcct.NewRuntime(lxcct.RuntimeDeps{
 		Node: l.Name, Paths: paths, Log: l.Log, PrepareNICs: l.prepareNICs, Networks: l.GuestNetworks,
+		Storage: func(name string) (storage.Driver, error) { return l.Storages.Driver(name) },
 	})
 	runtimes = []guest.Runtime{syncrep.Containers{
 		Runtime: containers, Planner: func() guest.Runtime { return runtimes[2] },

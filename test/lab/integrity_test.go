@@ -110,7 +110,7 @@ var usualOperations = map[string][]string{
 	"ct-local":     {"move", "snapshot", "migrate"},
 	"ct-direct":    {"resize", "snapshot", "migrate", "backup"},
 	"ct-ceph":      {"failover"},
-	"ct-zfs":       {"snapshot", "replicated", "failover"},
+	"ct-zfs":       {"snapshot", "migrate", "backup", "replicated", "failover"},
 }
 
 // TestIntegrity runs the workload of package integrity through every operation that copies or switches a disk.

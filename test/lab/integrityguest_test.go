@@ -38,6 +38,10 @@ func newIntegrityGuest(r *testLab, row integrityRow) *integrityGuest {
 	case "tank":
 		r.startZFS("n1")
 		r.startZFS("n2")
+		if !row.isVM() { // so that the volumes are direct
+			r.enlargePool("n1")
+			r.enlargePool("n2")
+		}
 		r.Must("n1", "storage add zfspool tank --pool tank --nodes n1,n2")
 	}
 	s := &integrityGuest{guest: r.Guest(100), row: row, node: "n1", other: "n2"}

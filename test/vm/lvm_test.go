@@ -43,3 +43,20 @@ func TestTheLVMDriverWorksWithARealKernel(t *testing.T) {
 		t.Error("the LVM tests did not run in the machine")
 	}
 }
+
+// containerModules are the kernel modules for a container's volumes, in dependency order.
+const containerModules = " loop crc32c_generic fuse crc16 mbcache jbd2 ext4 "
+
+func TestContainersRunOnThinLVM(t *testing.T) {
+	t.Parallel()
+	init := compile(t, "build", "sauh.dev/sauh/test/vm/init")
+	tests := compile(t, "test", "-c", "-tags", "vm", "sauh.dev/sauh/test/vm/containers")
+	printed := runInVM(t, 2, image.DirectOptions{
+		Kernel: image.StandardKernel, Modules: append(lvmModules(), strings.Fields(containerModules)[2:]...),
+		Init:     init,
+		Programs: map[string]string{"tests": tests},
+	}, "-test.run=LVM")
+	if !strings.Contains(printed, "--- PASS: Test") {
+		t.Error("the test did not run in the machine")
+	}
+}

@@ -35,6 +35,14 @@ func TestAGuestRunsFromZvols(t *testing.T) {
 	runWithOpenZFS(t, compile(t, "test", "-c", "-tags", "vm", "sauh.dev/sauh/test/vm/zvol"))
 }
 
+// Runs containers on zvols and subvolumes in that VM.
+func TestContainersRunOnZFS(t *testing.T) {
+	tests := compile(t, "test", "-c", "-tags", "vm", "sauh.dev/sauh/test/vm/containers")
+	if printed := runWithOpenZFS(t, tests, "-test.run=ZFS"); strings.Count(printed, "--- PASS: Test") != 4 {
+		t.Error("not all tests ran")
+	}
+}
+
 // runWithOpenZFS is like runInVM, for a test binary that needs OpenZFS.
 func runWithOpenZFS(t *testing.T, tests string, args ...string) (printed string) {
 	t.Helper()
@@ -44,7 +52,7 @@ func runWithOpenZFS(t *testing.T, tests string, args ...string) (printed string)
 	}
 	init := compile(t, "build", "sauh.dev/sauh/test/vm/openzfs")
 	return runInVMWith(t, 2, image.DirectOptions{
-		Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init,
+		Kernel: image.StandardKernel, Modules: strings.Fields(hostModules + containerModules), Init: init,
 		Programs: map[string]string{"tests": tests},
 	},
 		[]string{"-virtfs", "local,path=" + made + ",mount_tag=openzfs,security_model=none,readonly=on"}, args...)

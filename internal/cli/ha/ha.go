@@ -77,7 +77,7 @@ func haAdd(env *command.Env) *cobra.Command {
 			"or just the guest's ID.\n\n" +
 			"A guest with local disks gets a synchronous replication job unless it has a job, and the command waits\n" +
 			"for the first sync. To choose the target node or the mode, run 'sauh replication add' first.\n" +
-			"The new job reboots a running container that has raw volumes on a local XFS.",
+			"The new job reboots a running container that has volumes on ZFS, LVM-thin or a local XFS.",
 		Args: command.Args("SID"),
 	}
 	set := command.SettingFlags(cmd.Flags(), resourceSettings()...)

@@ -36,7 +36,7 @@ func replicationAdd(env *command.Env) *cobra.Command {
 		Long: `A job is synchronous by default: each flushed write reaches both nodes before the guest sees it
 succeed, so a failover loses no data. The disks must be on ZFS, LVM, LVM-thin or directory storages
 that exist on both nodes. If the replica fails, the guest continues with one copy, or is paused if the
-job is --strict. A new job reboots a running container that has raw volumes on a local XFS.
+job is --strict. A new job reboots a running container with volumes on ZFS, LVM-thin or a local XFS.
 
 With --schedule or --max-loss, the job is scheduled, and a failover loses all writes since its last
 sync. This requires ZFS or directory storages. The schedule is a Proxmox VE calendar event (*/15,

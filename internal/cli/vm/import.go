@@ -257,7 +257,7 @@ var absentStorage = regexp.MustCompile(`storage '([^']+)' does not exist$`)
 func (im *pveImport) remedy(g *pveimport.Guest, problem string) string {
 	for _, move := range g.Moves {
 		absent := strings.Contains(problem, " does not exist") || strings.Contains(problem, "'rootdir'")
-		if strings.HasPrefix(problem, move.Place()+": ") && absent && pveimport.IsSubvolume(move.Volume) {
+		if strings.HasPrefix(problem, move.Place()+": ") && absent && pveconf.IsSubvolume(move.Volume) {
 			return im.subvolumeRemedy(g, move)
 		}
 	}
@@ -281,9 +281,9 @@ func (im *pveImport) remedy(g *pveimport.Guest, problem string) string {
 	return ""
 }
 
-// subvolumeRemedy says how to turn a container's directory tree into an image.
+// subvolumeRemedy says how to bring a container's directory tree to a ZFS storage, or to turn it into an image.
 func (im *pveImport) subvolumeRemedy(g *pveimport.Guest, move pveimport.Move) string {
-	text := "; " + move.Volume + " is a subvolume, but containers run from images: "
+	text := "; " + move.Volume + " is a subvolume: put its dataset on a ZFS storage that allows rootdir, or "
 	from, _, _ := strings.Cut(move.Volume, ":")
 	to, name, _ := strings.Cut(im.mapping.CopyName(g.ID, move), ":")
 	if target, exists := im.mapping.Targets[to]; !exists || target.Block {

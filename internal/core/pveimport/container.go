@@ -17,11 +17,6 @@ func KindOf(file []byte) model.GuestKind {
 	return model.VM
 }
 
-var subvolume = regexp.MustCompile(`^[^/][^:]*:(.*/)?(sub|base)vol-\d+-[^/]+$`)
-
-// IsSubvolume reports whether a volume is a directory tree, such as a ZFS file system, instead of an image.
-func IsSubvolume(volume string) bool { return subvolume.MatchString(volume) }
-
 // imageStem returns the name of the image that replaces a subvolume, and leaves other names alone.
 func imageStem(stem string) string {
 	for old, prefix := range map[string]string{"subvol-": "vm-", "basevol-": "base-"} {

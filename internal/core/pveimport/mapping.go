@@ -106,7 +106,7 @@ func (m Mapping) target(g *Guest, r Reference) string {
 		return to
 	case !isVolume || strings.HasPrefix(r.Volume, "/"):
 		return r.Volume
-	case !exists && !IsSubvolume(r.Volume):
+	case !exists && !pveconf.IsSubvolume(r.Volume):
 		return to + ":" + name
 	case isSharedFile(name):
 		stays := slices.Contains(m.Targets[from].Volumes, r.Volume) && !slices.Contains(target.Volumes, to+":"+name)
@@ -184,7 +184,7 @@ func (d disk) uniqueStem() string { return d.stem + "-" + d.storage }
 // find returns the ID of the volume or its copy on a storage, or "".
 func (d disk) find(storage string, t Target) string {
 	var names []string
-	if storage == d.storage && !IsSubvolume(storage+":"+d.name) {
+	if subvolume := pveconf.IsSubvolume(":" + d.name); subvolume && t.Block || !subvolume && storage == d.storage {
 		names = append(names, path.Base(d.name))
 	}
 	for _, stem := range []string{d.uniqueStem(), d.stem} {

@@ -50,11 +50,11 @@ func (p *Process) addVolume(ctx context.Context, m Mount) (mount *os.File, err e
 	served := s.serverVolume(e)
 	abort := func() { _ = volumeserver.Remove(context.WithoutCancel(ctx), s.serverSocket(), served) }
 	err = s.abortOnStorageFailure(ctx, []export{e}, abort, func() (err error) {
-		mount, err = e.attachAndMount(p.state.Server.PID, m)
+		mount, err = e.attachAndMount(ctx, p.state.Server.PID, m)
 		return err
 	})
 	if err == nil && e.Direct {
-		err = p.state.watchSpace(ctx, e, reflink.Path(mount))
+		err = p.state.watchSpace(ctx, e, m, reflink.Path(mount))
 	}
 	if err == nil {
 		err = p.updateAdded(func(added []export) []export { return append(added, e) })
@@ -94,6 +94,9 @@ func (p *Process) updateAdded(change func([]export) []export) error {
 // open adds the block nodes of a volume to a running qemu-storage-daemon.
 func (e export) open(ctx context.Context, conn *qmp.Conn) error {
 	defer sys.HoldZvols(ctx, e.Image.Path)()
+	if err := e.checkSoleWriter(ctx); err != nil {
+		return err
+	}
 	var sharedFiles []*os.File
 	defer func() { sys.CloseAll(sharedFiles) }()
 	nodes, err := e.blockdevs(ctx, func(f *os.File) (string, error) {

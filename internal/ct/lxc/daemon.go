@@ -42,14 +42,15 @@ type export struct {
 	// ViaNBD means that the daemon exports it through NBD to the volume server (package volumeserver), and not through
 	// FUSE.
 	ViaNBD bool `json:"served,omitempty"`
-	// Direct means that the loop device is on the image, which the daemon does not open. Sequence then identifies the
-	// device.
+	// Direct means that the daemon does not open the image. Sequence then identifies the loop device on it, or with
+	// OnDevice the image itself.
 	Direct   bool   `json:"direct,omitempty"`
+	OnDevice bool   `json:"on_device,omitempty"`
 	Sequence string `json:"sequence,omitempty"`
 	// File is where the image appears in the mount namespace of the volume server, or else of the daemon. Its random
 	// name identifies the loop device.
 	File string `json:"file"`
-	// Loop is the loop device, once there is one.
+	// Loop is the mounted block device, once there is one. A subvolume has none.
 	Loop string `json:"loop,omitempty"`
 	// Read and Written are the loop device's byte counters at the time of the mount. traffic subtracts them.
 	Read    int64 `json:"read,omitempty"`
@@ -117,6 +118,9 @@ func newDaemon(
 		e := &exports[i]
 		if e.QEMU = version; e.Direct {
 			continue
+		}
+		if err := e.checkSoleWriter(ctx); err != nil {
+			return nil, err
 		}
 		nodes, err := e.blockdevs(ctx, inherit)
 		if err != nil {

@@ -19,74 +19,116 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// A direct volume has its loop device on the image file, so its I/O passes through neither the storage daemon nor the
-// volume server. Reflinks replace the daemon's point-in-time views and dirty bitmaps.
+// The kernel writes a direct volume itself, so its I/O passes through neither the storage daemon nor the volume server.
+// It is a block device, an image file with a loop device, or a subvolume. Reflinks or the driver's views replace the
+// daemon's point-in-time views and dirty bitmaps.
 
-// canBeDirect reports whether a volume for which [Mount.Direct] was requested qualifies. On a storage that is almost
+// gauge returns the means to measure the free space of a direct volume.
+func (m Mount) gauge() storage.Gauge {
+	if m.Gauge != nil {
+		return *m.Gauge
+	}
+	return storage.Gauge{Dir: filepath.Dir(m.Image.Path)}
+}
+
+// canBeDirect reports whether an image for which [Mount.Direct] was requested qualifies. On a storage that is almost
 // full it does not, because it would be frozen at once, and its user could not even delete files.
-func (m Mount) canBeDirect() bool {
+func (m Mount) canBeDirect(ctx context.Context) bool {
 	if m.ReadOnly || m.Image.Format != storage.Raw {
 		return false
 	}
-	info, err := os.Lstat(m.Image.Path)
-	if err != nil || !info.Mode().IsRegular() || !reflink.Supported(filepath.Dir(m.Image.Path)) {
-		return false
+	if m.Gauge == nil {
+		info, err := os.Lstat(m.Image.Path)
+		if err != nil || !info.Mode().IsRegular() || !reflink.Supported(filepath.Dir(m.Image.Path)) {
+			return false
+		}
 	}
-	fs, err := sys.StatFS(m.Image.Path)
-	return err == nil && fs.Available >= 2*volumeserver.Reserve
+	free, err := m.gauge().Free(ctx)
+	return err == nil && free >= 2*volumeserver.Reserve
 }
 
 // decideDirect returns the mounts with Direct set only for those that will be direct.
-func (st state) decideDirect(mounts ...Mount) []Mount {
+func (st state) decideDirect(ctx context.Context, mounts ...Mount) []Mount {
 	mounts = slices.Clone(mounts)
 	for i, m := range mounts {
-		mounts[i].Direct = m.Direct && st.AllowsDirect && m.canBeDirect()
+		mounts[i].Direct = m.Image.IsSubvolume() || m.Direct && st.AllowsDirect && m.canBeDirect(ctx)
 	}
 	return mounts
 }
 
-// attachImage creates the loop device of a direct volume. The device holds the image lock: that belongs to the open
-// file, so it lasts exactly as long as the kernel can write.
-func (e *export) attachImage() (*os.File, error) {
-	file, err := os.OpenFile(e.Image.Path, os.O_RDWR, 0)
+// isBlockDevice reports whether the image is a block device, which needs no loop device to be direct.
+func (i Image) isBlockDevice() bool {
+	if !strings.HasPrefix(i.Path, "/dev/") { // a file's storage may hang
+		return false
+	}
+	info, err := os.Stat(i.Path)
+	return err == nil && info.Mode().Type() == os.ModeDevice
+}
+
+func errInUse(img Image) error {
+	return model.Errorf(storage.ErrInUse, "%s is in use by another process: stop that process first", img.Path)
+}
+
+// checkNotMounted refuses a block device that the kernel has mounted, which no image lock shows.
+func (i Image) checkNotMounted(ctx context.Context) error {
+	if !i.isBlockDevice() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // other checks also claim the device
+	defer cancel()
+	if poll(ctx, func() bool { return !claimed(i.Path) }) != nil {
+		return model.Errorf(storage.ErrInUse, "%s is still mounted on this node: unmount it, or stop the process "+
+			"that has a file of it open", i.Path)
+	}
+	return nil
+}
+
+// claimed reports whether a block device is mounted, or opened exclusively.
+func claimed(device string) bool {
+	fd, err := unix.Open(device, unix.O_RDONLY|unix.O_EXCL|unix.O_CLOEXEC, 0)
+	if err == nil {
+		_ = unix.Close(fd)
+	}
+	return errors.Is(err, unix.EBUSY)
+}
+
+// attachImage returns the open device of a direct volume. A loop device holds the image lock: that belongs to the open
+// file, so it lasts exactly as long as the kernel can write. For a block device, the volume server takes it over.
+func (e *export) attachImage(ctx context.Context) (device *os.File, err error) {
+	e.OnDevice = e.Image.isBlockDevice()
+	flag := os.O_RDWR
+	if e.OnDevice {
+		flag = os.O_RDONLY
+	}
+	file, err := sys.OpenDisk(ctx, e.Image.Path, flag)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", e.Key, err)
 	}
-	defer file.Close()
-	if err := lockAsWriter(file); errors.Is(err, storage.ErrInUse) {
-		return nil, model.Errorf(err, "%s is in use by another process: stop that process first", e.Image.Path)
-	} else if err != nil {
-		return nil, err
+	if err = storage.LockAsWriter(file); errors.Is(err, storage.ErrInUse) {
+		err = errInUse(e.Image)
+	} else if err == nil {
+		err = e.Image.checkNotMounted(ctx)
 	}
-	loop, err := sys.AttachDirectLoop(file)
+	if err == nil && e.OnDevice {
+		if e.Loop, err = filepath.EvalSymlinks(e.Image.Path); err == nil {
+			e.Sequence = e.loopSequence()
+			return file, nil
+		}
+	}
+	defer file.Close()
+	if err == nil {
+		device, err = sys.AttachDirectLoop(file)
+	}
 	if err != nil {
 		return nil, err
 	}
-	e.Loop = loop.Name()
+	e.Loop = device.Name()
 	e.Sequence = e.loopSequence()
-	return loop, nil
+	return device, nil
 }
 
-// lockAsWriter takes the locks of a QEMU that writes an image and lets others only read it (block/file-posix.c), so
-// that QEMU's tools refuse the image in their usual words.
-func lockAsWriter(image *os.File) error {
-	err := storage.LockImage(image) // it covers all of these bytes
-	const reads, writes, deniesWrites = 100, 101, 201
-	for _, lock := range []unix.Flock_t{
-		{Type: unix.F_RDLCK, Start: reads, Len: 2},
-		{Type: unix.F_RDLCK, Start: deniesWrites, Len: 1},
-		{Type: unix.F_UNLCK, Len: reads},
-		{Type: unix.F_UNLCK, Start: writes + 1, Len: deniesWrites - writes - 1},
-		{Type: unix.F_UNLCK, Start: deniesWrites + 1},
-	} {
-		if err == nil {
-			err = unix.FcntlFlock(image.Fd(), unix.F_OFD_SETLK, &lock)
-		}
-	}
-	return err
-}
-
-// loopSequence returns a number that changes whenever the loop device is attached or detached.
+// loopSequence returns a number that changes whenever a loop device is attached or detached, or a block device is
+// replaced.
 func (e export) loopSequence() string {
 	text, _ := os.ReadFile(filepath.Join("/sys/block", filepath.Base(e.Loop), "diskseq"))
 	return strings.TrimSpace(string(text))
@@ -95,16 +137,26 @@ func (e export) loopSequence() string {
 func (s Spec) freezeLock() string { return s.path(socketDir, "freeze.lock") }
 
 // watchSpace has the volume server protect a direct volume, whose root directory is at root, from a full storage.
-func (st state) watchSpace(ctx context.Context, e export, root string) error {
+func (st state) watchSpace(ctx context.Context, e export, m Mount, root string) error {
 	s := st.Spec
-	err := volumeserver.Watch(ctx, s.serverSocket(), s.serverVolume(e), volumeserver.Direct{
-		Root: root, Image: e.Image.Path, Loop: e.Loop, Cgroup: string(st.Cgroup.Child(payloadCgroup)),
-		FreezeLock: s.freezeLock(),
-	})
-	if err != nil {
+	d := volumeserver.Direct{
+		Root: root, Gauge: m.gauge(), Loop: e.Loop, Cgroup: string(st.Cgroup.Child(payloadCgroup)),
+		FreezeLock: s.freezeLock(), OnDevice: e.OnDevice,
+	}
+	if m.Gauge == nil {
+		d.Image = e.Image.Path
+	}
+	if err := volumeserver.Watch(ctx, s.serverSocket(), s.serverVolume(e), d); err != nil {
 		return fmt.Errorf("watch the free space of %s: %w", e.Key, err)
 	}
 	return nil
+}
+
+// FreeSpace returns the free space below a direct volume, in bytes, as the volume server has last measured it. It never
+// waits for the storage.
+func (p *Process) FreeSpace(key string) int64 {
+	e, _ := p.export(key) // without it, the space is unknown
+	return p.state.Spec.serverVolume(e).Free()
 }
 
 func (st state) directExports() []export {
@@ -139,17 +191,24 @@ func (st state) kill(ctx context.Context) error {
 }
 
 // abandonMount takes the image away from a file system that a process of the node still uses. That process then gets
-// errors. The loop device keeps the old file with its lock, and the image's name goes to a clone.
+// errors. On XFS, the loop device keeps the old file with its lock, and the image's name goes to a clone. Other volumes
+// stay in use.
 func (e export) abandonMount(root *os.File) error {
 	const ext4Shutdown, afterFlush = 0x8004587d, 0
 	if err := unix.IoctlSetPointerInt(int(root.Fd()), ext4Shutdown, afterFlush); err != nil {
 		return err
+	}
+	if e.OnDevice || !reflink.Supported(filepath.Dir(e.Image.Path)) {
+		return nil
 	}
 	return reflink.Replace(e.Image.Path)
 }
 
 // growImage extends the image of a direct volume to size bytes.
 func (e export) growImage(size int64) error {
+	if e.OnDevice {
+		return nil
+	}
 	f, err := os.OpenFile(e.Image.Path, os.O_WRONLY, 0)
 	if err != nil {
 		return err

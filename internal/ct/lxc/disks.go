@@ -101,7 +101,7 @@ func (p *Process) openVolume(key string) (*os.File, error) {
 	return root, err
 }
 
-// LoopDevice returns the path of a volume's loop device, or "" if it is not mounted.
+// LoopDevice returns the path of a volume's mounted device, or "" if it has none.
 func (p *Process) LoopDevice(key string) string {
 	e, _ := p.export(key)
 	return e.Loop
@@ -116,6 +116,9 @@ func (p *Process) Grow(ctx context.Context, key string, size int64) error {
 	}
 	if e.ReadOnly {
 		return model.Invalidf(key, "a read-only volume cannot grow while the container runs; shut it down first")
+	}
+	if e.Image.IsSubvolume() {
+		return nil
 	}
 	if err := p.resize(ctx, e, size); err != nil {
 		return fmt.Errorf("resize %s: %w", key, err)
@@ -139,28 +142,10 @@ func (p *Process) growFilesystem(ctx context.Context, e export, size int64) erro
 		return err
 	}
 	defer root.Close()
-	loop := e.openLoop()
-	if loop == nil {
-		return notRunning(p.state.Spec.VMID)
-	}
-	defer loop.Close()
-	// The loop device takes its size from the kernel's cached attributes of the file, which the volume server updates
-	// when it has reconnected.
-	var st unix.Statx_t
-	var failed error
-	file := inRootOf(p.state.Server.PID, e.File)
-	if e.Direct {
-		file = e.Image.Path
-	}
-	err = poll(ctx, func() bool {
-		failed = unix.Statx(unix.AT_FDCWD, file, unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &st)
-		return failed != nil || int64(st.Size) >= size //nolint:gosec // the size of a file
-	})
-	if err := errors.Join(err, failed); err != nil {
-		return err
-	}
-	if err := unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_CAPACITY, 0); err != nil {
-		return err
+	if !e.OnDevice {
+		if err := p.growLoop(ctx, e, size); err != nil {
+			return err
+		}
 	}
 	var fs unix.Statfs_t
 	if err := unix.Fstatfs(int(root.Fd()), &fs); err != nil {
@@ -177,4 +162,28 @@ func (p *Process) growFilesystem(ctx context.Context, e export, size int64) erro
 	default:
 		return errno
 	}
+}
+
+func (p *Process) growLoop(ctx context.Context, e export, size int64) error {
+	loop := e.openLoop()
+	if loop == nil {
+		return notRunning(p.state.Spec.VMID)
+	}
+	defer loop.Close()
+	// The loop device takes its size from the kernel's cached attributes of the file, which the volume server updates
+	// when it has reconnected.
+	var st unix.Statx_t
+	var failed error
+	file := inRootOf(p.state.Server.PID, e.File)
+	if e.Direct {
+		file = e.Image.Path
+	}
+	err := poll(ctx, func() bool {
+		failed = unix.Statx(unix.AT_FDCWD, file, unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &st)
+		return failed != nil || int64(st.Size) >= size //nolint:gosec // the size of a file
+	})
+	if err := errors.Join(err, failed); err != nil {
+		return err
+	}
+	return unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_CAPACITY, 0)
 }

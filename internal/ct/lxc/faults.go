@@ -3,7 +3,6 @@ package lxc
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -24,10 +23,8 @@ type Fault struct {
 func (p *Process) Faults() (all []Fault) {
 	st := p.current()
 	for _, e := range st.Exports {
-		f := Fault{Mount: Mount{Key: e.Key, Image: e.Image}, Held: st.Spec.serverVolume(e).Failure()}
-		if i := slices.IndexFunc(st.Spec.Mounts, func(m Mount) bool { return m.Key == e.Key }); i >= 0 {
-			f.Mount = st.Spec.Mounts[i]
-		}
+		f := Fault{Mount: st.Spec.mount(e.Key), Held: st.Spec.serverVolume(e).Failure()}
+		f.Mount.Key, f.Mount.Image = e.Key, e.Image // a new mount point is in the Spec only when it is complete
 		// Whether the kernel shows "ro" among the mount options depends on its version.
 		if e.Errors != nil {
 			f.ReadOnly = e.ext4Number("errors_count") > *e.Errors

@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"slices"
 	"syscall"
 	"time"
 
@@ -21,6 +22,10 @@ import (
 // that wait for a frozen file system cannot be killed.
 type freezer struct {
 	roots []*os.File
+	// paused is the cgroup that is frozen in place of subvolumes, which cannot be frozen. It may be "".
+	// marker exists meanwhile, so that a restarted agent can tell this from a pause by the user.
+	paused sys.Cgroup
+	marker string
 	// lock keeps the volume server from freezing or thawing them.
 	lock  *os.File
 	child *exec.Cmd
@@ -29,6 +34,8 @@ type freezer struct {
 	frozen chan struct{}
 	err    error
 }
+
+func (s Spec) pauseMarker() string { return s.path(socketDir, "paused") }
 
 // SyncFilesystems writes out the volumes without blocking the container. It returns early when ctx ends.
 func (p *Process) SyncFilesystems(ctx context.Context) {
@@ -89,12 +96,18 @@ func (p *Process) beginFreeze() (_ *freezer, err error) {
 			sys.CloseAll(append(f.roots, f.lock))
 		}
 	}()
-	const script = `read -r done || for root; do fsfreeze --unfreeze "$root"; done`
-	f.child = exec.CommandContext(context.Background(), "sh", "-c", script, "thaw")
-	for _, e := range p.currentLocked().Exports {
-		if e.ReadOnly {
-			continue
-		}
+	writable := slices.DeleteFunc(p.currentLocked().Exports, func(e export) bool { return e.ReadOnly })
+	isSubvolume := func(e export) bool { return e.Image.IsSubvolume() }
+	// The snapshot of a single subvolume is consistent by itself.
+	if len(writable) > 1 && slices.ContainsFunc(writable, isSubvolume) && !p.Paused() {
+		f.paused, f.marker = p.payload(), p.state.Spec.pauseMarker()
+	}
+	const script = `read -r done && exit
+for root; do fsfreeze --unfreeze "$root"; done
+[ -z "$0" ] || { echo 0 >"$0/cgroup.freeze" && rm "$MARKER"; }`
+	f.child = exec.CommandContext(context.Background(), "sh", "-c", script, string(f.paused))
+	f.child.Env = append(os.Environ(), "MARKER="+f.marker)
+	for _, e := range slices.DeleteFunc(writable, isSubvolume) {
 		root, err := p.openVolume(e.Key)
 		if err != nil {
 			return nil, err
@@ -110,6 +123,11 @@ func (p *Process) beginFreeze() (_ *freezer, err error) {
 	}
 	go func() {
 		defer close(f.frozen)
+		if f.paused != "" { // first, because a process that waits for a frozen file system cannot be paused
+			if f.err = errors.Join(os.WriteFile(f.marker, nil, 0o600), p.Pause(p.ctx)); f.err != nil {
+				return
+			}
+		}
 		for _, root := range f.roots {
 			if f.err = unix.IoctlSetInt(int(root.Fd()), volumeserver.FreezeIoctl, 0); f.err != nil {
 				return
@@ -144,6 +162,9 @@ func (p *Process) ThawFilesystems(ctx context.Context) error {
 // thawAbandoned thaws the file systems that the agent (Sauh's per-node service) left frozen before its restart, in case
 // the freezer's child process was killed with it.
 func (p *Process) thawAbandoned(ctx context.Context) {
+	if os.Remove(p.state.Spec.pauseMarker()) == nil {
+		_ = p.Resume() // otherwise the container is listed as paused
+	}
 	done := make(chan struct{})
 	go func() { // it blocks while the storage daemon is frozen, at most until that exits
 		defer close(done)
@@ -169,6 +190,9 @@ func (f *freezer) thaw() error {
 		if err := thaw(root); !errors.Is(err, unix.EINVAL) { // it was not frozen
 			errs = append(errs, err)
 		}
+	}
+	if f.paused != "" {
+		errs = append(errs, f.paused.Thaw(), os.Remove(f.marker))
 	}
 	_, _ = io.WriteString(f.pipe, "\n") // the write fails only if the child has died
 	_ = f.child.Wait()

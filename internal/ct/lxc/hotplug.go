@@ -65,7 +65,7 @@ func (p *Process) AddMount(ctx context.Context, m Mount) error {
 	if err != nil {
 		return err
 	}
-	if m = p.state.decideDirect(m)[0]; !m.Bind() {
+	if m = p.state.decideDirect(ctx, m)[0]; !m.Bind() {
 		source, err := p.addVolume(ctx, m)
 		if err != nil {
 			return err

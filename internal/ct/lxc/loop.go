@@ -20,11 +20,11 @@ import (
 // inRootOf is the name of path in the mount namespace of a process.
 func inRootOf(pid int, path string) string { return fmt.Sprintf("/proc/%d/root%s", pid, path) }
 
-// attach creates a loop device on the export's file, in the mount namespace of the given process, or on the image of a
-// direct volume.
-func (e *export) attach(pid int) (*os.File, error) {
+// attach creates a loop device on the export's file, in the mount namespace of the given process, or returns the device
+// of a direct volume.
+func (e *export) attach(ctx context.Context, pid int) (*os.File, error) {
 	if e.Direct {
-		return e.attachImage()
+		return e.attachImage(ctx)
 	}
 	flag := os.O_RDWR
 	if e.ReadOnly {
@@ -50,10 +50,12 @@ func (e *export) attach(pid int) (*os.File, error) {
 	return loop, nil
 }
 
-// attached reports whether the export still has its loop device.
+// attached reports whether the export still has its loop device, or its block device is still mounted.
 func (e export) attached() bool {
 	if e.Loop == "" {
 		return false
+	} else if e.OnDevice {
+		return e.loopSequence() == e.Sequence && claimed(e.Loop)
 	}
 	name, err := os.ReadFile(filepath.Join("/sys/block", filepath.Base(e.Loop), "loop/backing_file"))
 	if e.Direct {
@@ -85,6 +87,9 @@ func poll(ctx context.Context, done func() bool) error {
 
 // mount mounts the file system on the export's loop device. The mount is not attached to any directory.
 func (e export) mount(extra ...string) (*os.File, error) {
+	if e.Image.IsSubvolume() {
+		return e.mountSubvolume()
+	}
 	options := []sys.FileSystemOption{{Key: "source", Value: e.Loop}, {Key: "errors", Value: "remount-ro"}}
 	attributes := 0
 	if e.ReadOnly {

@@ -31,6 +31,9 @@ type Maintenance struct {
 func (v Maintenance) withVolume(ctx context.Context, m Mount, exited func(), f func(mount, root *os.File) error) error {
 	if v.Running == nil {
 		e := volumeExport(v.Dir, m.Key, m.Image, m.ReadOnly)
+		if m.Image.IsSubvolume() {
+			return e.withSubvolume(f)
+		}
 		return withDeviceIn(ctx, e, confinement{v.Cgroup, exited}, func(e export, _ *os.File) error {
 			return e.withMount(f)
 		})
@@ -133,7 +136,7 @@ func (v Maintenance) Trim(ctx context.Context, m Mount) (trimmed int64, err erro
 func (v Maintenance) checkDiscards(ctx context.Context, m Mount) error {
 	if v.Running != nil {
 		for _, e := range v.Running.exports() {
-			if e.Key == m.Key {
+			if e.Key == m.Key && !e.Direct {
 				return e.disk().CheckDiscards(ctx)
 			}
 		}

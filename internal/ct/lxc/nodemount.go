@@ -10,7 +10,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -252,7 +251,7 @@ func Detach(target string) (mounted bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if mounted = there.Type == "ext4" && strings.HasPrefix(there.Source, "/dev/loop"); mounted {
+	if mounted = slices.Contains([]string{"ext4", "zfs", "fuse.zfs"}, there.Type); mounted {
 		if err := unix.Unmount(target, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
 			return true, fmt.Errorf("unmount %s: %w", target, err)
 		}

@@ -30,6 +30,14 @@ func (e export) disk() qemu.Disk {
 	}
 }
 
+// checkSoleWriter keeps the daemon from writing to a direct volume that a process of the node has kept mounted.
+func (e export) checkSoleWriter(ctx context.Context) error {
+	if e.disk().ReadOnly {
+		return nil
+	}
+	return e.Image.checkNotMounted(ctx)
+}
+
 // blockdevs returns the values of the daemon's --blockdev options.
 func (e export) blockdevs(ctx context.Context, inherit func(*os.File) (string, error)) (nodes []string, err error) {
 	disk := e.disk()

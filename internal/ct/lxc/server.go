@@ -143,8 +143,14 @@ func (s Spec) storageFailure(exports []export) error {
 
 // attachAndMount mounts a volume of a container whose volume server has the given process ID. The mount is not attached
 // to any directory.
-func (e *export) attachAndMount(server int, m Mount) (*os.File, error) {
-	loop, err := e.attach(server)
+func (e *export) attachAndMount(ctx context.Context, server int, m Mount) (*os.File, error) {
+	if e.Image.IsSubvolume() {
+		if m.Quota {
+			return nil, model.Invalidf(e.Key, "a ZFS subvolume does not support quota=1; remove that option")
+		}
+		return e.mountSubvolume()
+	}
+	loop, err := e.attach(ctx, server)
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // Spec is everything that a container starts with, resolved for this node. It is stored as JSON, so that a restarted
@@ -71,10 +72,20 @@ type Mount struct {
 	// Direct asks for the kernel to access the image itself, which is only safe if no other node can write to it. In
 	// [Process.Spec], it is set only for the volumes that qualified.
 	Direct bool `json:"direct,omitempty"`
+	// Gauge is set if the volume's driver is a storage.Viewer. Without it, only a file on XFS can be direct.
+	Gauge *storage.Gauge `json:"gauge,omitempty"`
 }
 
 // Bind reports whether the mount is a directory or a block device of the node.
 func (m Mount) Bind() bool { return m.Image == Image{} }
+
+// mount returns the zero value if there is none with that key.
+func (s Spec) mount(key string) Mount {
+	if i := slices.IndexFunc(s.Mounts, func(m Mount) bool { return m.Key == key }); i >= 0 {
+		return s.Mounts[i]
+	}
+	return Mount{}
+}
 
 // Node is the name of the volume's top block node in the storage daemon: "drive-rootfs", "drive-mp0".
 func (m Mount) Node() string { return nodeName(m.Key) }

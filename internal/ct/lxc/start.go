@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -67,7 +66,7 @@ func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Proc
 	}
 	l := &launch{StartOptions: o, Spec: s, Cgroup: group, Started: time.Now()}
 	l.AllowsDirect = beforeMountOf(ctx) == nil
-	l.Spec.Mounts = l.decideDirect(s.Mounts...)
+	l.Spec.Mounts = l.decideDirect(ctx, s.Mounts...)
 	// Killing the storage daemon also ends this process's own I/O on the volumes.
 	stop := context.AfterFunc(ctx, func() { _ = group.Kill() })
 	p, err := l.run(ctx)
@@ -154,7 +153,7 @@ func (l *launch) run(ctx context.Context) (_ *Process, err error) {
 		return nil, err
 	}
 	for _, e := range l.directExports() {
-		if err := l.watchSpace(ctx, e, s.volumePath(l.Monitor.PID, e.Key)); err != nil {
+		if err := l.watchSpace(ctx, e, s.mount(e.Key), s.volumePath(l.Monitor.PID, e.Key)); err != nil {
 			if _, gone := os.Stat(s.volumePath(l.Monitor.PID, e.Key)); gone != nil {
 				return nil, l.exitedEarly()
 			}
@@ -250,11 +249,10 @@ func listen(path string) (*os.File, error) {
 }
 
 // mountVolumes mounts each volume without attaching it anywhere.
-func (l *launch) mountVolumes(t *mountTree) error {
+func (l *launch) mountVolumes(ctx context.Context, t *mountTree) error {
 	for i := range l.Exports {
 		e := &l.Exports[i]
-		m := l.Spec.Mounts[slices.IndexFunc(l.Spec.Mounts, func(m Mount) bool { return m.Key == e.Key })]
-		mount, err := e.attachAndMount(l.Server.PID, m)
+		mount, err := e.attachAndMount(ctx, l.Server.PID, l.Spec.mount(e.Key))
 		if err != nil {
 			return err
 		}
@@ -301,7 +299,7 @@ func (l *launch) writeConfig() error {
 func (l *launch) startMonitor(ctx context.Context) (err error) {
 	t := &mountTree{spec: l.Spec, dir: l.Spec.path(mountDir), sources: map[string]*os.File{}}
 	defer t.close()
-	if err := l.mountVolumes(t); err != nil {
+	if err := l.mountVolumes(ctx, t); err != nil {
 		return err
 	}
 	if err := l.prepareRoot(t.sources[l.Spec.Mounts[0].Key]); err != nil {

@@ -51,6 +51,9 @@ func volumeExport(dir, key string, img Image, readOnly bool) export {
 
 // withMount calls f with the detached mount of a volume and with its root directory.
 func withMount(ctx context.Context, e export, format bool, f func(mount, root *os.File) error) error {
+	if e.Image.IsSubvolume() && !format {
+		return e.withSubvolume(f)
+	}
 	return withDevice(ctx, e, func(e export, device *os.File) error {
 		if format {
 			// New volumes are empty, so there is nothing to discard. 4 KiB blocks and 256-byte inodes suit a small
@@ -89,6 +92,9 @@ func (e export) withMount(f func(mount, root *os.File) error) error {
 
 // Grow extends the file system in img, which must not be mounted, to the size of the image. Errors as [WithVolume].
 func Grow(ctx context.Context, dir string, img Image) error {
+	if img.IsSubvolume() {
+		return nil
+	}
 	return withDevice(ctx, volumeExport(dir, "volume", img, false), func(_ export, device *os.File) error {
 		const corrected = 1 // e2fsck's exit status
 		if err := runTool(ctx, device, corrected, "e2fsck", "-f", "-p"); err != nil {
@@ -152,6 +158,9 @@ type confinement struct {
 
 func withDeviceIn(ctx context.Context, e export, c confinement, f func(export, *os.File) error) (err error) {
 	dir, img := filepath.Dir(e.File), e.Image
+	if img.IsSubvolume() {
+		return errNoImage(e)
+	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -197,7 +206,7 @@ func withDeviceIn(ctx context.Context, e export, c confinement, f func(export, *
 	d.release() // the last close can block, so leave it to the daemon
 	defer func() { _ = conn.Close() }()
 	defer context.AfterFunc(ctx, kill)()
-	device, err := e.attach(d.cmd.Process.Pid)
+	device, err := e.attach(ctx, d.cmd.Process.Pid)
 	if err != nil {
 		return err
 	}

@@ -25,7 +25,7 @@ type TreeVolume struct {
 
 // ViewTree calls f with a read-only tree of volumes, of which the first is the root file system. The owners are the
 // container's own IDs, also on a volume that stores them shifted by ids. The images are opened read-only: a journal is
-// replayed, and a missing mount point is created, in memory.
+// replayed, and a missing mount point is created, in memory. A subvolume must be a view, which may get mount points.
 //
 // root is an O_PATH descriptor of a detached tree of mounts, which can be passed to another process. In all other
 // respects, ViewTree is like [WithVolume].
@@ -114,6 +114,9 @@ func (t *mountTree) withVolumes(
 // detach builds the tree in a temporary mount namespace, and returns a copy that lasts as long as its descriptor.
 func (t *mountTree) detach(dir string) (root *os.File, err error) {
 	t.dir = filepath.Join(dir, exportDir)
+	if err := os.MkdirAll(t.dir, 0o700); err != nil {
+		return nil, err
+	}
 	err = sys.OnThread(func() error {
 		if err := t.build(); err != nil {
 			return err

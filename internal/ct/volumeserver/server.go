@@ -47,7 +47,7 @@ func init() { //nolint:gochecknoinits // see above
 // descriptor 3.
 func Command(daemon int) (args, env []string) {
 	// With one thread, requests are passed on in batches and without context switches.
-	return []string{argument, strconv.Itoa(daemon)}, []string{"GOMAXPROCS=1", "GOGC=50"}
+	return []string{argument, strconv.Itoa(daemon)}, append(os.Environ(), "GOMAXPROCS=1", "GOGC=50")
 }
 
 // Volume is an export that the server presents as a file.

@@ -2,6 +2,8 @@ package volumeserver
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -12,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/host/reflink"
-	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/host/wait"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // The kernel writes a direct volume itself, so the server cannot hold a write that finds the storage full. It watches
@@ -30,20 +32,29 @@ const (
 	// maxFillRate, in bytes per second, sets the interval between two checks: they must notice the fastest writer.
 	maxFillRate              = 8 << 30
 	minInterval, maxInterval = 20 * time.Millisecond, time.Second
+	// commandSlowdown multiplies the intervals if each check runs a program.
+	commandSlowdown = 5
+	// unknown is the free space of a storage that has failed. It counts as having enough.
+	unknown = 1 << 62
 	// copyOnWriteFactor is the most space that one byte of dirty page cache can take: XFS allocates 32 blocks when one
-	// that is shared with a snapshot is overwritten.
+	// that is shared with a snapshot is overwritten. ZFS and thin pools have smaller units by default.
 	copyOnWriteFactor = 32
 
 	// FreezeIoctl and ThawIoctl are FIFREEZE and FITHAW of linux/fs.h.
 	FreezeIoctl, ThawIoctl = 0xc0045877, 0xc0045878
 )
 
-// Direct describes a direct volume: a raw image on XFS that the kernel accesses through a loop device.
+// Direct describes a direct volume, which the kernel accesses itself.
 type Direct struct {
 	// Root is a path of the mounted file system's root directory, valid until [Watch] returns.
 	Root string
-	// Image is the image file, and Loop its loop device.
-	Image, Loop string
+	// Loop is the mounted device. It is "" for a subvolume, which a full pool cannot damage, and is only locked.
+	Loop string
+	// OnDevice means that Loop is the volume itself. The server then holds its image lock.
+	OnDevice bool
+	// Image is the image file if it is on XFS, and otherwise "".
+	Image string
+	Gauge storage.Gauge
 	// Cgroup is the directory of the container's cgroup, to which its page cache is charged.
 	Cgroup string
 	// FreezeLock is a file on which the server holds a shared flock while it has the volume frozen. Others who freeze
@@ -70,6 +81,18 @@ func (v Volume) Frozen() bool {
 
 func (v Volume) frozenMarker() string { return v.Status + ".frozen" }
 
+// Free returns the free space that the server has last measured for a direct volume, in bytes. If there is no
+// measurement, it is larger than any storage.
+func (v Volume) Free() int64 {
+	free, err := strconv.ParseInt(strings.TrimSpace(readText(v.freeFile())), 10, 64)
+	if err != nil {
+		return unknown
+	}
+	return free
+}
+
+func (v Volume) freeFile() string { return v.Status + ".free" }
+
 // directVolume is a volume that the server watches.
 type directVolume struct {
 	Volume
@@ -94,6 +117,10 @@ func watch(v Volume, d Direct) (*directVolume, error) {
 	if err != nil {
 		return nil, err
 	}
+	locked, err := d.lock()
+	if err != nil {
+		return nil, errors.Join(err, root.Close())
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	w := &directVolume{
 		Volume: v, Direct: d, root: root, held: heldRequests{path: v.Status}, cancel: cancel,
@@ -101,12 +128,33 @@ func watch(v Volume, d Direct) (*directVolume, error) {
 	}
 	go func() {
 		defer close(w.ended)
+		defer locked.Close()
 		defer root.Close()
 		defer w.bases.drop()
-		for wait.Sleep(ctx, w.check(ctx)) {
+		for d.Loop != "" && wait.Sleep(ctx, w.check(ctx)) {
 		}
+		<-ctx.Done()
 	}()
 	return w, nil
+}
+
+// lock takes the image lock of a volume that has no loop device to hold it. Otherwise the file is nil.
+func (d Direct) lock() (*os.File, error) {
+	path, subvolume := d.Loop, d.Loop == ""
+	if subvolume {
+		path = d.Root
+	} else if !d.OnDevice {
+		return nil, nil
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	// Containers can share a subvolume.
+	if err := storage.LockAsWriter(f); err != nil && (!subvolume || !errors.Is(err, storage.ErrInUse)) {
+		return nil, errors.Join(fmt.Errorf("lock %s: %w", path, err), f.Close())
+	}
+	return f, nil
 }
 
 func (w *directVolume) keep(c Clone) error {
@@ -128,24 +176,34 @@ func (w *directVolume) stop() {
 
 // check flushes the volume if its dirty pages might not fit otherwise, and returns the time until the next check.
 func (w *directVolume) check(ctx context.Context) time.Duration {
-	free := w.free()
-	if free < 2*Reserve || int64(reflink.Extents(w.Image)) > w.extentLimit.Load() {
+	free := w.free(ctx)
+	if w.Image != "" && (free < 2*Reserve || int64(reflink.Extents(w.Image)) > w.extentLimit.Load()) {
 		w.bases.drop()
 	}
 	headroom := free - w.reserve() - w.unwritten()
 	if headroom < 0 {
 		_ = w.freeze(ctx) // it fails if a backup or a snapshot has the volume frozen, and is repeated
 	}
-	return min(max(time.Duration(headroom/(maxFillRate/1000))*time.Millisecond, minInterval), maxInterval)
+	milliseconds := min(headroom/(maxFillRate/1000), maxInterval.Milliseconds())
+	interval := max(time.Duration(milliseconds)*time.Millisecond, minInterval)
+	if w.Gauge.Dir == "" {
+		return commandSlowdown * interval
+	}
+	return interval
 }
 
-// free returns the storage's available bytes. A storage that has failed counts as having enough.
-func (w *directVolume) free() int64 {
-	fs, err := sys.StatFS(filepath.Dir(w.Image))
+// free measures the storage's available bytes, and records them for [Volume.Free].
+func (w *directVolume) free(ctx context.Context) int64 {
+	free, err := w.Gauge.Free(ctx)
 	if err != nil {
-		return 1 << 62
+		free = unknown
 	}
-	return fs.Available
+	// With a fixed length, a reader never finds the file empty.
+	if f, err := os.OpenFile(w.freeFile(), os.O_CREATE|os.O_WRONLY, 0o600); err == nil {
+		_, _ = fmt.Fprintf(f, "%20d", free) // the next check repeats it
+		f.Close()
+	}
+	return free
 }
 
 // unwritten returns an upper bound on the space that flushing the volume can take.
@@ -199,9 +257,9 @@ func (w *directVolume) freeze(ctx context.Context) error {
 		return err
 	}
 	w.otherDirty = w.dirty()
-	if w.free() < w.reserve() {
+	if w.free(ctx) < w.reserve() {
 		held := w.held.hold(nil, Failure{Reason: "less than 1 GiB is free", NoSpace: true})
-		for w.free() < w.reserve()+thawMargin && wait.Sleep(ctx, maxInterval/4) {
+		for w.free(ctx) < w.reserve()+thawMargin && wait.Sleep(ctx, maxInterval/4) {
 			w.bases.drop()
 		}
 		w.held.release(held)

@@ -116,16 +116,18 @@ func (s *Service) setUpHere(ctx context.Context, r api.ReplicationSetup) (_ api.
 	ct := lxcct.Of(s.Processes.Get(r.VMID))
 	job, err := s.create(ctx, r, m.plannedConfig)
 	out := api.NewReplication{ID: job.ID, Target: job.Target}
-	if err != nil || r.MoveTo == "" && r.HA == nil {
+	reboots := job.Synchronous && ct != nil && slices.ContainsFunc(f.Config.Disks(), func(d pveconf.Disk) bool {
+		isDirect := func(m lxc.Mount) bool { return m.Direct && m.Key == d.Key }
+		return !d.NoReplicate && slices.ContainsFunc(ct.Spec().Mounts, isDirect)
+	})
+	if err != nil || r.MoveTo == "" && r.HA == nil && !reboots {
 		return out, err
 	}
 	out.UPID, err = s.Tasks.List.Start(ctx, "replicasetup", r.VMID.String(), func(
 		ctx context.Context, t *task.Task,
 	) error {
 		t.Logf("job %s replicates guest %s to node %s", job.ID, r.VMID, job.Target)
-		if ct != nil && job.Synchronous && slices.ContainsFunc(ct.Spec().Mounts, func(m lxc.Mount) bool {
-			return m.Direct
-		}) {
+		if reboots {
 			t.Logf("NOTE: container %s is rebooted, so that its volumes can be replicated", r.VMID)
 		}
 		if err := m.run(ctx, t.Logf); err != nil {

@@ -23,9 +23,6 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// unlimitedSize replaces the size of a Proxmox VE subvolume that has no limit. It is the default of its web UI.
-const unlimitedSize = 8 * units.GiB
-
 // bareSize is a mount point that starts with a size in GiB and has no storage.
 var bareSize = regexp.MustCompile(`^[0-9]+(\.[0-9]+)?(,|$)`)
 
@@ -168,7 +165,7 @@ func planMount(j *job, m pveconf.Mount, requested int64) error {
 				units.FormatBytes(saved))
 		}
 	} else if v.size == 0 {
-		v.size = unlimitedSize
+		v.size = pveconf.UnlimitedSize
 		j.warn("%s has no size in the backup and gets %s; to choose, use --rootfs and --mpN", m.Key,
 			units.FormatBytes(v.size))
 	}

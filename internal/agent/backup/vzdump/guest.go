@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/backup/archive"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/core/vzdump"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -242,6 +243,13 @@ func (b *guestBackup) attempt(ctx context.Context, captured func(), discard bool
 		return res, errors.Join(err, b.unlockConfig(ctx))
 	}
 	captured()
+	reading, cancel := untilAborted(ctx, c)
+	defer cancel()
+	if c.Complete != nil {
+		if err := c.Complete(reading); err != nil {
+			return res, b.finish(ctx, c, err)
+		}
+	}
 	request.Disks, request.Exports = c.Disks, c.Exports
 	for device, e := range c.Exports {
 		e.Discard = e.Discard && discard
@@ -251,13 +259,45 @@ func (b *guestBackup) attempt(ctx context.Context, captured func(), discard bool
 	if c.Tree != nil {
 		request.Tree = &backup.Tree{Root: c.Tree.Root, Exclude: append(c.Tree.Exclude, b.opts.ExcludePaths...)}
 	}
+	if len(c.ImageSizes) > 0 {
+		request.Files[backup.ContainerConfig] = vzdump.SavedConfig(withImageSizes(b.conf, c.ImageSizes), nil)
+	}
 	storage.Phase(ctx, model.PhaseBackup)
 	b.logTarget()
-	res, err = b.Engine.Backup(b.withProgressLog(withConfirm(ctx, c)), b.location, request)
+	res, err = b.Engine.Backup(b.withProgressLog(withConfirm(reading, c)), b.location, request)
 	if len(res.Incremental) > 0 {
 		b.logf("read only the changes of %s", strings.Join(res.Incremental, ", "))
 	}
 	return res, b.finish(ctx, c, err)
+}
+
+// withImageSizes returns a container's configuration with the sizes that a restore needs. It creates images, and a
+// subvolume's files may exceed its limit, which counts them compressed. One without a limit gets room to grow.
+func withImageSizes(conf *pveconf.Guest, needed map[string]int64) *pveconf.Guest {
+	conf = conf.Clone()
+	for _, m := range conf.Container().Mounts {
+		if size := needed[m.Key]; size > m.Size {
+			if m.Size == 0 {
+				size += pveconf.UnlimitedSize
+			}
+			props := m.Props.Set("size", units.FormatSize(size))
+			_ = conf.Set(m.Key, pveconf.KeysOf(model.CT).Print(m.Key, props)) // the line stays valid
+		}
+	}
+	return conf
+}
+
+// untilAborted returns a context that ends when the capture asks the backup to stop.
+func untilAborted(ctx context.Context, c *capture.Capture) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() {
+		select {
+		case <-c.Aborted:
+			cancel()
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, cancel
 }
 
 // withConfirm returns a context that makes the target call c.Confirm before it commits the backup.
@@ -307,7 +347,10 @@ func (b *guestBackup) captureRequest() capture.Request {
 		ID: b.id, Config: b.conf, Fleecing: b.opts.Fleecing, Pause: b.opts.Mode == vzdump.Suspend, Logf: b.logf,
 	}
 	container := b.conf.Kind() == model.CT
-	if b.location.Repository == nil {
+	hasSubvolume := slices.ContainsFunc(b.conf.BackupDisks(), func(d pveconf.BackupDisk) bool {
+		return pveconf.IsSubvolume(d.Volume)
+	})
+	if b.location.Repository == nil || hasSubvolume {
 		r.Tree = container
 		return r
 	}

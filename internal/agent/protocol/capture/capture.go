@@ -44,6 +44,13 @@ type Capture struct {
 	Disks   []backup.Disk
 	Exports map[string]backup.Export
 	Tree    *backup.Tree
+	// Complete, if it is set, fills in the fields above and ImageSizes. It can take long, so the caller first lets the
+	// guest and its replication continue.
+	Complete func(ctx context.Context) error
+	// ImageSizes has, for each subvolume in Tree, the size of an image that can hold its files, by key.
+	ImageSizes map[string]int64
+	// Aborted is closed when the backup must stop, for the reason that Check returns. It may be nil.
+	Aborted <-chan struct{}
 	// Confirm is called after the last read. The backup may be committed only if it returns nil. It may be nil.
 	Confirm func(ctx context.Context) error
 	// Check is called with the error of a failed backup, before End. It replaces the error with its cause if the

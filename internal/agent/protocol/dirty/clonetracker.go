@@ -1,7 +1,6 @@
 package dirty
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -16,6 +15,8 @@ import (
 // content that it has sent. Each pass updates the clone, and sends the ranges that this has changed.
 type CloneTracker struct {
 	Image string
+
+	copy imageCopy // used by one pass at a time
 
 	mu   sync.Mutex
 	sent *os.File // nil during a pass
@@ -39,7 +40,7 @@ func (t *CloneTracker) SendAll(ctx context.Context, w io.Writer) (int64, error) 
 func (t *CloneTracker) SendChanges(ctx context.Context, w io.Writer) (int64, error) {
 	clone := t.swap(nil)
 	if clone == nil {
-		return 0, errors.New("the changes since the previous pass are unknown")
+		return 0, errChangesUnknown
 	}
 	ranges, err := reflink.Update(clone, t.Image)
 	if err != nil {
@@ -63,44 +64,14 @@ func (t *CloneTracker) swap(next *os.File) (previous *os.File) {
 
 // send takes over clone.
 func (t *CloneTracker) send(ctx context.Context, clone *os.File, ranges []reflink.Range, w io.Writer) (int64, error) {
-	var total int64
-	for _, r := range ranges {
-		total += r.Length
+	changes := make([]storage.Change, len(ranges))
+	for i, r := range ranges {
+		changes[i] = storage.Change{Offset: r.Offset, Length: r.Length}
 	}
-	storage.ExpectBytes(w, total)
-	if err := sendRanges(ctx, clone, ranges, w); err != nil {
+	read, err := t.copy.send(ctx, clone, changes, w)
+	if err != nil {
 		return 0, errors.Join(err, clone.Close())
 	}
-	storage.ExpectBytes(w, 0) // zeroes take no space in the stream
 	t.swap(clone).Close()
-	return total, nil
-}
-
-func sendRanges(ctx context.Context, image *os.File, ranges []reflink.Range, w io.Writer) error {
-	info, err := image.Stat()
-	if err != nil {
-		return err
-	}
-	out, err := storage.WriteChanges(w, storage.Changes{To: storage.Mark{ID: trackedBitmap}, Size: info.Size()})
-	if err != nil {
-		return err
-	}
-	buffer, zeroes := make([]byte, storage.MaxPart), make([]byte, storage.MaxPart)
-	for _, r := range ranges {
-		for at, end := r.Offset, r.Offset+r.Length; at < end; at += storage.MaxPart {
-			part := buffer[:min(storage.MaxPart, end-at)]
-			if _, err := image.ReadAt(part, at); err != nil || ctx.Err() != nil {
-				return errors.Join(err, context.Cause(ctx))
-			}
-			if bytes.Equal(part, zeroes[:len(part)]) {
-				err = out.Zeroes(at, int64(len(part)))
-			} else {
-				err = out.Part(at, part)
-			}
-			if err != nil {
-				return err
-			}
-		}
-	}
-	return out.End()
+	return read, nil
 }

@@ -351,6 +351,15 @@ func (s *Service) copyTo(
 			return err
 		}
 		defer release()
+		if src.Format == storage.Subvolume {
+			v, err = s.copySubvolume(ctx, src, func() error {
+				if checker, ok := from.(storage.UseChecker); ok && snapshot == "" && !storage.IsBase(volume) {
+					return checker.CheckUnused(ctx, volume) // another container may share it
+				}
+				return nil
+			}, to, a)
+			return err
+		}
 		return s.withCapability(to+":", "be the target of a copy", func(into storage.Copier) error {
 			if a.Format == "" {
 				a.Format = storage.FormatOn(into, storage.FormatOf(volume, src.Format))

@@ -1,6 +1,7 @@
 package disks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -20,6 +22,10 @@ type Containers interface {
 	CheckStorage(name string) error
 	// GrowFilesystem extends the file system on a volume that is not in use to the volume's size. It is idempotent.
 	GrowFilesystem(ctx context.Context, volume string) error
+	// ImageSizeFor returns the size of a volume that can hold the files in a directory.
+	ImageSizeFor(ctx context.Context, dir string) (int64, error)
+	// CopyFiles creates a file system on a new volume, with the files in a directory.
+	CopyFiles(ctx context.Context, dir, volume string) error
 	// ResetIdentity removes from a new clone's root file system what identified its source.
 	ResetIdentity(ctx context.Context, id model.VMID, conf *pveconf.Guest) error
 }
@@ -243,4 +249,61 @@ func (s *Service) losesSnapshots(ctx context.Context, d disk, to storage.Driver)
 	defer cancel()
 	return pveconf.IsMountKey(d.key) && storage.FormatOn(to, storage.QCOW2) == storage.QCOW2 &&
 		PrefersRaw(ctx, from) && !PrefersRaw(ctx, to)
+}
+
+// subvolumeImageSize returns the size of the image that a copy of a subvolume becomes: its limit, or what its files
+// need if that is more.
+func (s *Service) subvolumeImageSize(ctx context.Context, src storage.Source) (int64, error) {
+	needed, err := s.Containers.ImageSizeFor(ctx, src.File)
+	if src.Size == 0 {
+		needed += pveconf.UnlimitedSize
+	}
+	return max(src.Size, needed), err
+}
+
+// copySubvolume copies the files of a subvolume into a new image. unchanged fails while something could write them.
+func (s *Service) copySubvolume(
+	ctx context.Context, src storage.Source, unchanged func() error, to string, a storage.Allocation,
+) (v storage.Volume, err error) {
+	drv, err := s.Storage(to)
+	if err = cmp.Or(err, unchanged()); err != nil {
+		return v, err
+	}
+	if a.Size, err = s.subvolumeImageSize(ctx, src); err != nil {
+		return v, err
+	}
+	if a.Content = storage.RootDir; a.Format == "" && !PrefersRaw(ctx, drv) { // so that it can have snapshots
+		a.Format = storage.FormatOn(drv, storage.QCOW2)
+	}
+	// The caller has reserved the subvolume's limit, or needs none because the copy replaces it.
+	excess := func(context.Context) ([]int64, error) { return []int64{a.Size - src.Size}, nil }
+	if a.Size > src.Size {
+		unreserve, err := s.reserve(ctx, quota.Change{ID: a.VMID, NewVolumes: excess})
+		if err != nil {
+			return v, err
+		}
+		defer unreserve()
+	}
+	if v, err = drv.Allocate(ctx, a); err != nil {
+		return v, err
+	}
+	if err := cmp.Or(s.Containers.CopyFiles(ctx, src.File, v.ID), unchanged()); err != nil {
+		return storage.Volume{}, errors.Join(err, s.delete(context.WithoutCancel(ctx), v.ID))
+	}
+	return v, nil
+}
+
+// prepareSnapshots shortens the freeze of a container; see storage.SnapshotPreparer.
+func (s *Service) prepareSnapshots(ctx context.Context, all []disk) (_ context.Context, release func()) {
+	if len(all) == 0 {
+		return ctx, func() {}
+	}
+	ctx, releaseRest := s.prepareSnapshots(ctx, all[1:])
+	drv, _ := s.Storage(storageOf(all[0].volume)) // the snapshot reports an error
+	preparer, ok := drv.(storage.SnapshotPreparer)
+	if !ok {
+		return ctx, releaseRest
+	}
+	ctx, releaseFirst := preparer.PrepareSnapshot(ctx, all[0].volume)
+	return ctx, func() { releaseFirst(); releaseRest() }
 }

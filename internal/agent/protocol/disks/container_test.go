@@ -61,6 +61,14 @@ func (f *fakeContainers) GrowFilesystem(_ context.Context, volume string) error 
 	return f.call("grow %s", volume)
 }
 
+func (f *fakeContainers) ImageSizeFor(context.Context, string) (int64, error) {
+	return 0, f.call("measure")
+}
+
+func (f *fakeContainers) CopyFiles(context.Context, string, string) error {
+	return f.call("copy files")
+}
+
 func (f *fakeContainers) ResetIdentity(_ context.Context, id model.VMID, conf *pveconf.Guest) error {
 	return f.call("reset %s (%s)", id, conf.Lock())
 }

@@ -44,7 +44,7 @@ func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (d
 	if err != nil {
 		return d, err
 	}
-	if (r.Storage == "" || r.Storage == storageOf(d.volume)) &&
+	if (r.Storage == "" || r.Storage == storageOf(d.volume)) && !storage.IsSubvolume(d.volume) &&
 		(r.Format == "" || r.Format == storage.FormatOf(d.volume, storage.Raw)) {
 		return d, model.Invalidf("storage", "you can't move to the same storage with same format: %s is %s",
 			r.Disk, d.volume)

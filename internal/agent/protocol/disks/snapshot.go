@@ -168,6 +168,8 @@ func (s *Service) takeSnapshot(
 	}
 	p := vmOf(h)
 	if p == nil {
+		ctx, release := s.prepareSnapshots(ctx, all)
+		defer release()
 		logf("freezing the container's file systems")
 		return s.takePaused(ctx, h, all, by, r.Name, logf)
 	}

@@ -157,7 +157,7 @@ func (s *Service) planMount(c *Container, want lxc.Spec, conf *pveconf.Guest, ke
 	hasKey := func(m lxc.Mount) bool { return m.Key == key }
 	old, had := find(has.Mounts, hasKey)
 	m, wanted := find(want.Mounts, hasKey)
-	old.Image, old.Direct = m.Image, m.Direct
+	old.Image, old.Direct, old.Gauge = m.Image, m.Direct, m.Gauge
 	same := reflect.DeepEqual(old, m) // only options such as backup have changed
 	other, conflicts := find(has.Mounts, func(o lxc.Mount) bool {
 		return strings.HasPrefix(o.Path+"/", m.Path+"/") || o.Volume == m.Volume && !m.Bind()

@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/lxc"
 )
 
@@ -43,9 +44,9 @@ type session struct {
 	result capture.Capture
 	// container is nil if the container is stopped.
 	container *Container
-	// live has the volumes that the storage daemon writes, and clones the direct ones. Each is nil if there are none.
+	// live has the volumes that the storage daemon writes. It is nil if there are none.
 	live   *capture.Live
-	clones *clones
+	direct *directCapture
 	// unmount is nil unless the volumes are mounted as a file tree for an archive.
 	unmount func()
 }
@@ -56,7 +57,11 @@ func (c Capturer) Begin(ctx context.Context, r capture.Request) (*capture.Captur
 		return nil, err
 	}
 	s := &session{Capturer: c, Request: r, container: Of(c.Disks.Processes.Get(r.ID))}
-	s.result = capture.Capture{Exports: map[string]backup.Export{}, Check: s.check, End: s.end}
+	s.direct = newDirectCapture(r.Track)
+	s.result = capture.Capture{
+		Exports: map[string]backup.Export{}, ImageSizes: map[string]int64{}, Check: s.check, End: s.end,
+		Aborted: s.direct.aborted.Done(),
+	}
 	if err := s.begin(ctx); err != nil {
 		return nil, errors.Join(err, s.end(ctx, false))
 	}
@@ -68,15 +73,24 @@ func (s *session) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	written, err := s.openView(ctx)
+	written, err := s.openView(ctx, volumes)
 	if err != nil {
 		return err
 	}
-	if s.clones != nil {
-		s.result.Confirm = s.clones.confirm
-	} else if s.live == nil {
+	if s.live == nil && (s.container == nil || len(s.direct.volumes) == 0) {
 		s.result.Confirm = s.Idle.ConfirmIdle(s.ID)
 	}
+	if len(s.direct.volumes) == 0 {
+		return s.export(ctx, volumes, written)
+	}
+	s.result.Complete = func(ctx context.Context) error {
+		return s.export(backup.WithLog(ctx, s.Logf), volumes, written)
+	}
+	return nil
+}
+
+// export puts the captured volumes into the result. written are the keys of those in s.live.
+func (s *session) export(ctx context.Context, volumes []lxc.TreeVolume, written []string) (err error) {
 	for i, v := range volumes {
 		disk := backup.Disk{Device: v.Key}
 		export := backup.Export{Path: v.Image.Path, Format: string(v.Image.Format), NoLock: s.Idle.Managed(s.ID)}
@@ -84,11 +98,16 @@ func (s *session) begin(ctx context.Context) error {
 			if disk, export, err = s.live.Export(at, v.Key); err != nil {
 				return err
 			}
-		} else if s.clones.has(v.Key) {
-			if disk, export, err = s.clones.export(ctx, v.Key); err != nil {
-				return err
+		} else if direct := s.direct.volumes[v.Key]; direct != nil {
+			if disk.Mark, export, err = direct.export(ctx); err != nil {
+				return fmt.Errorf("%s: %w", v.Key, err)
 			}
 			volumes[i].Image.Path = export.Path
+			if v.Image.IsSubvolume() {
+				if s.result.ImageSizes[v.Key], err = lxc.ImageSizeFor(ctx, export.Path); err != nil {
+					return fmt.Errorf("%s: %w", v.Key, err)
+				}
+			}
 		}
 		if volumes[i].Socket, volumes[i].Export = export.Socket, export.Name; !s.Tree {
 			s.result.Disks, s.result.Exports[v.Key] = append(s.result.Disks, disk), export
@@ -136,37 +155,28 @@ func (s *session) includes(volume string) bool {
 	return false
 }
 
-// openView starts a point-in-time view of the included volumes that the running container can write to. It returns the
-// keys of those in s.live.
-func (s *session) openView(ctx context.Context) (keys []string, err error) {
-	if s.container == nil {
-		return nil, nil
-	}
-	if err := s.container.CheckListed(s.Config.Container().Mounts); err != nil {
-		return nil, err
-	}
-	var served, direct []lxc.Mount
-	for _, m := range s.container.Spec().Mounts {
-		switch {
-		case m.Bind() || m.ReadOnly || !s.includes(m.Volume):
-		case m.Direct:
-			direct = append(direct, m)
-		default:
-			served, keys = append(served, m), append(keys, m.Key)
+// openView starts a point-in-time view of the volumes that can change meanwhile: those that the running container
+// writes, and subvolumes, which other containers may share. It returns the keys of those in s.live.
+func (s *session) openView(ctx context.Context, volumes []lxc.TreeVolume) (keys []string, err error) {
+	if s.container != nil {
+		if err := s.container.CheckListed(s.Config.Container().Mounts); err != nil {
+			return nil, err
 		}
 	}
-	if len(served)+len(direct) == 0 {
-		return nil, nil
+	served, err := s.prepareDirect(volumes)
+	if err != nil {
+		return nil, err
+	}
+	if s.container == nil || len(served)+len(s.direct.volumes) == 0 {
+		return nil, s.direct.take(ctx)
 	}
 	if s.Pause {
 		s.Logf("the container is not suspended: freezing its file systems for an instant gives the same result")
 	}
-	if s.clones, err = cloneImages(s.container, direct, s.Track); err != nil {
-		return nil, err
-	}
+	s.direct.watch(s.container)
 	quiesce := func(begin func(context.Context) error) error {
 		return s.whileFrozen(ctx, func(ctx context.Context) error {
-			if err := s.clones.update(); err != nil {
+			if err := s.direct.take(ctx); err != nil {
 				return err
 			}
 			return begin(ctx)
@@ -175,7 +185,37 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 	if len(served) == 0 {
 		return nil, quiesce(func(context.Context) error { return nil })
 	}
+	for _, m := range served {
+		keys = append(keys, m.Key)
+	}
 	return keys, s.openLive(ctx, served, quiesce)
+}
+
+// prepareDirect adds volumes to s.direct, and returns those that the storage daemon writes instead.
+func (s *session) prepareDirect(volumes []lxc.TreeVolume) (served []lxc.Mount, err error) {
+	for _, v := range volumes {
+		configured, _ := find(s.Config.Container().Mounts, func(m pveconf.Mount) bool { return m.Key == v.Key })
+		var m lxc.Mount // zero unless the running container has the volume
+		if s.container != nil {
+			m = s.container.mount(v.Key)
+		}
+		switch {
+		case v.Image.IsSubvolume() || m.Direct && m.Gauge != nil:
+			views, err := s.Disks.views(s.ID, s.container, configured.Volume)
+			if err != nil {
+				return nil, err
+			}
+			s.direct.addView(v.Key, views)
+		case m.Bind() || m.ReadOnly:
+		case m.Direct:
+			if err := s.direct.addClone(s.container, m); err != nil {
+				return nil, err
+			}
+		default:
+			served = append(served, m)
+		}
+	}
+	return served, nil
 }
 
 // openLive starts the view of the volumes that the storage daemon serves. quiesce is as for dirty.Open.
@@ -229,8 +269,8 @@ func (s *session) check(ctx context.Context, err error) error {
 	switch {
 	case err == nil || ctx.Err() != nil:
 		return err
-	case s.clones != nil && s.clones.confirm(ctx) != nil:
-		return s.clones.confirm(ctx)
+	case s.direct.aborted.Err() != nil:
+		return context.Cause(s.direct.aborted)
 	case s.live == nil:
 		return err
 	case !s.container.Running():
@@ -246,20 +286,29 @@ func (s *session) end(ctx context.Context, stored bool) error {
 	if s.unmount != nil {
 		s.unmount()
 	}
-	if s.clones != nil {
-		s.clones.end(ctx, stored)
-	}
+	direct := s.direct.end(ctx, stored && s.container != nil && s.container.Running())
 	if s.live != nil {
 		if err := s.live.End(ctx, stored); err != nil && s.container.Running() {
-			return err
+			return errors.Join(direct, err)
 		}
 	}
-	return s.Release(ctx, s.ID)
+	return errors.Join(direct, s.release(ctx, s.ID))
 }
 
 // Release implements capture.Capturer. After a crash of the agent (the per-node daemon), the mounts of a file tree are
 // already gone, and the restarted agent has thawed the container when it reattached to it.
 func (c Capturer) Release(ctx context.Context, id model.VMID) error {
+	if err := c.release(ctx, id); err != nil {
+		return err
+	}
+	if ct := Of(c.Disks.Processes.Get(id)); ct != nil { // otherwise its next start deletes the views
+		ct.deleteViews(ctx, ct.Spec().Mounts, dirty.Views.IsOfBackup)
+	}
+	return nil
+}
+
+// release ends what the storage daemon does for a capture.
+func (c Capturer) release(ctx context.Context, id model.VMID) error {
 	if err := c.Disks.Processes.Unknown(id); err != nil {
 		return err
 	}

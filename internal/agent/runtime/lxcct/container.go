@@ -3,7 +3,7 @@ package lxcct
 import (
 	"cmp"
 	"context"
-	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/ct/lxc"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // Container is a running container.
@@ -21,17 +22,20 @@ type Container struct {
 	// Entry is the container's entry in the process table.
 	Entry *guest.Process
 
-	log        *slog.Logger
-	announcing sync.WaitGroup
-	closed     chan struct{}
-	closeOnce  sync.Once
-	// trackers has the *dirty.CloneTracker of each direct volume that a migration has copied, by key.
+	runtime *Runtime
+	// background has the goroutines that end when closed is.
+	background sync.WaitGroup
+	closed     <-chan struct{}
+	close      context.CancelFunc
+	// trackers has the disks.VolumeCopier of each direct volume that a migration has copied, by key.
 	trackers sync.Map
 }
 
-func newContainer(p *lxc.Process, log *slog.Logger) *Container {
-	c := &Container{Process: p, log: log, closed: make(chan struct{})}
+func newContainer(p *lxc.Process, r *Runtime) *Container {
+	ctx, cancel := context.WithCancel(context.Background())
+	c := &Container{Process: p, runtime: r, closed: ctx.Done(), close: cancel}
 	c.Entry = guest.NewProcess(instance{c}, false)
+	c.background.Go(func() { c.freeViews(ctx) })
 	return c
 }
 
@@ -44,12 +48,14 @@ func Of(p *guest.Process) *Container {
 	return i.c
 }
 
-// release stops the network announcements, and frees the clones of a migration.
+// release stops the background work, and frees the clones of a migration.
 func (c *Container) release() {
-	c.closeOnce.Do(func() { close(c.closed) })
-	c.announcing.Wait()
+	c.close()
+	c.background.Wait()
 	for _, tracker := range c.trackers.Range {
-		_ = tracker.(*dirty.CloneTracker).End(context.Background()) // it cannot fail
+		if clones, ok := tracker.(*dirty.CloneTracker); ok {
+			_ = clones.End(context.Background()) // it cannot fail
+		}
 	}
 }
 
@@ -112,7 +118,13 @@ func (i instance) Stop(ctx context.Context, grace time.Duration) error { return 
 
 func (i instance) Cleanup(ctx context.Context) error {
 	i.c.release()
-	removeVeths(ctx, i.c.log, i.c.Spec().NICs)
+	removeVeths(ctx, i.c.runtime.Log, i.c.Spec().NICs)
+	if mounts := i.c.Spec().Mounts; !i.c.Running() {
+		mounts = slices.DeleteFunc(slices.Clone(mounts), func(m lxc.Mount) bool { return !m.Direct })
+		i.c.deleteViews(ctx, mounts, func(v dirty.Views, view storage.View) bool {
+			return view.Retained || !v.IsOfBackup(view) // a backup continues without its container
+		})
+	}
 	return i.c.Cleanup()
 }
 

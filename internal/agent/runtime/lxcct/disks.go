@@ -60,6 +60,20 @@ func (d Disks) GrowFilesystem(ctx context.Context, volume string) error {
 	return lxc.Grow(ctx, d.Paths.QEMURun(), img)
 }
 
+// ImageSizeFor implements disks.Containers.
+func (Disks) ImageSizeFor(ctx context.Context, dir string) (int64, error) {
+	return lxc.ImageSizeFor(ctx, dir)
+}
+
+// CopyFiles implements disks.Containers.
+func (d Disks) CopyFiles(ctx context.Context, dir, volume string) error {
+	img, err := d.image(ctx, volume)
+	if err != nil {
+		return err
+	}
+	return lxc.CopyFiles(ctx, d.Paths.QEMURun(), dir, img)
+}
+
 // ResetIdentity implements disks.Containers. It leaves an unmanaged system as it is.
 func (d Disks) ResetIdentity(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
 	c := conf.Container()
@@ -132,8 +146,14 @@ func (c diskContainer) Copier(key string) disks.VolumeCopier {
 	if !m.Direct {
 		return dirty.Tracker{Daemon: c, Node: m.Node(), Dir: c.SocketDir(), Socket: c.NBDSocket()}
 	}
-	tracker, _ := c.trackers.LoadOrStore(key, &dirty.CloneTracker{Image: m.Image.Path})
-	return tracker.(disks.VolumeCopier)
+	var tracker disks.VolumeCopier = &dirty.CloneTracker{Image: m.Image.Path}
+	if m.Gauge != nil {
+		tracker = &dirty.ViewTracker{Open: func() (dirty.Views, error) {
+			return c.runtime.views(c.Spec().VMID, c.Container, m.Volume)
+		}}
+	}
+	stored, _ := c.trackers.LoadOrStore(key, tracker)
+	return stored.(disks.VolumeCopier)
 }
 
 // mount returns the zero value if the container has no mount with that key.

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/ct/lxc"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // RuntimeDeps are the dependencies of [Runtime].
@@ -27,6 +28,8 @@ type RuntimeDeps struct {
 	// PrepareNICs returns when a guest's firewall rules and addresses are in place.
 	PrepareNICs func(context.Context, model.VMID) error
 	Networks    *guestnet.Service
+	// Storage returns the driver of a storage.
+	Storage func(name string) (storage.Driver, error)
 }
 
 // Runtime runs LXC containers.
@@ -61,7 +64,7 @@ func (r *Runtime) Adopt(ctx context.Context, id model.VMID) (*guest.Process, err
 		removeVeths(ctx, r.Log, leftover)
 		return nil, err
 	}
-	return newContainer(p, r.Log).Entry, nil
+	return newContainer(p, r).Entry, nil
 }
 
 // Validate returns an error if no node could start a container with this configuration.
@@ -178,7 +181,7 @@ func (p plan) Start(ctx context.Context, group sys.Cgroup, logf guest.Logf) (_ *
 	if err != nil {
 		return nil, err
 	}
-	c := newContainer(process, p.rt.Log)
+	c := newContainer(process, p.rt)
 	c.announce(p.settings.NICs)
 	return c.Entry, nil
 }
@@ -186,7 +189,7 @@ func (p plan) Start(ctx context.Context, group sys.Cgroup, logf guest.Logf) (_ *
 // announce advertises the container's NICs to the switches in the background. It repeats the announcement, because a
 // new bridge port may drop the first frames.
 func (c *Container) announce(nics []pveconf.ContainerNIC) {
-	c.announcing.Go(func() {
+	c.background.Go(func() {
 		for _, delay := range []time.Duration{0, 50, 150, 300, 500} {
 			select {
 			case <-c.closed:

@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/netconf"
@@ -180,8 +181,31 @@ func resolveVolumes(ctx context.Context, s lxc.Spec, set storages.Set) error {
 		s.Mounts[i].Image = lxc.Image{Path: image.Path, Format: image.Format}
 		// Late writes to a local storage can reach no other node, so fencing needs no daemon that it can freeze.
 		s.Mounts[i].Direct = set.LocalReason([]pveconf.Disk{{Key: m.Key, Volume: m.Volume}}) != ""
+		if image.Path == os.DevNull { // a dry run
+			continue
+		}
+		if s.Mounts[i].Gauge, err = gaugeOf(ctx, m.Volume, set); err != nil {
+			return fmt.Errorf("%s: %w", m.Key, err)
+		}
 	}
 	return nil
+}
+
+// gaugeOf returns nil unless the volume's driver has views.
+func gaugeOf(ctx context.Context, volume string, set storages.Set) (*storage.Gauge, error) {
+	name, _ := state.VolumeStorage(volume)
+	drv, _ := set.Driver(name) // the volume is attached, so it has one
+	viewer, ok := drv.(storage.Viewer)
+	if !ok {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
+	defer cancel()
+	gauge, err := viewer.Gauge(ctx, volume)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil, nil
+	}
+	return &gauge, err
 }
 
 // prepare writes the settings into the root file system, and completes the Spec with what it finds there.

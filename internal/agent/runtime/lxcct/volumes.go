@@ -172,6 +172,10 @@ func (s volumeSet) trim(ctx context.Context, id model.VMID, rootOnly bool, logf 
 	for _, m := range s.mounts {
 		if m.Bind() || m.ReadOnly || rootOnly && m.Key != "rootfs" {
 			continue
+		} else if m.Image.IsSubvolume() {
+			effective = true
+			logf("INFO: %s: a ZFS subvolume frees its space by itself", m.Path)
+			continue
 		}
 		move := fmt.Sprintf("stop the container and run `sauh ct move-volume %s %s", id, m.Key)
 		switch n, err := s.Trim(ctx, m); {

@@ -129,9 +129,6 @@ func (containerPlanner) checkStorage(p *importPlan, r pveimport.Reference, stora
 	if r.Kind != pveimport.Disk {
 		return nil
 	}
-	if pveimport.IsSubvolume(r.Volume) {
-		return model.Errorf(model.ErrInvalid, "%s is a subvolume, and containers run only from images", r.Volume)
-	}
 	return p.set.Accepts(storageName, storage.RootDir)
 }
 

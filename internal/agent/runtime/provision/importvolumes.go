@@ -179,6 +179,9 @@ func (p *importPlan) checkDisk(ctx context.Context, r pveimport.Reference) error
 		return err
 	}
 	defer release()
+	if src.Format == storage.Subvolume {
+		return p.rules().checkContent(ctx, p, r, src)
+	}
 	return p.checkContent(ctx, r, src, d.Size)
 }
 

@@ -28,6 +28,9 @@ func (r Resolver) CommonCPU(accel string) []string { return r.Roster.CommonCPU(a
 // Attach implements qemu.Resolver.
 func (r Resolver) Attach(ctx context.Context, volid string) (storage.Attachment, error) {
 	a, err := r.Set.Attach(ctx, volid)
+	if a.Kind == storage.KindDirectory {
+		return storage.Attachment{}, storage.ExplainSubvolume(volid)
+	}
 	if errors.Is(err, storage.ErrNotFound) {
 		err = r.Set.ExplainMissing(ctx, volid, err)
 	}

@@ -77,7 +77,7 @@ func (d *Source) containerDisks(
 		var one qemumigrate.Disk
 		var err error
 		i := slices.IndexFunc(served, func(v disks.ServedVolume) bool { return v.Volume == x.Volume })
-		if i >= 0 && !slices.Contains(kept, x.Volume) {
+		if i >= 0 && !slices.Contains(kept, x.Volume) && !storage.IsSubvolume(x.Volume) {
 			one, err = trackedDisk(ctx, served[i], set, to)
 		} else {
 			one, err = offlineDisk(model.CT, f.ID, x, set, to)

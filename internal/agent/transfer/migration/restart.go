@@ -120,8 +120,8 @@ func (m *restart) copyAhead(ctx context.Context, began time.Time) error {
 		switch {
 		case x.Since != "" || x.Node != "":
 		case hasOpen(m.container, x.Volume):
-			m.task.Logf("NOTE: %s has snapshots and is not replicated, so all of it is copied during the downtime",
-				x.Volume)
+			m.task.Logf("NOTE: %s has snapshots or is a subvolume, and is not replicated, so all of it is copied "+
+				"during the downtime", x.Volume)
 		default:
 			unopened = append(unopened, x)
 		}

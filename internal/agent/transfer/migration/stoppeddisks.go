@@ -74,7 +74,8 @@ func offlineDisk(
 	kind model.GuestKind, id model.VMID, d pveconf.Disk, set storages.Set, targets pveconf.StorageMap,
 ) (qemumigrate.Disk, error) {
 	name, ok := state.VolumeStorage(d.Volume)
-	if !ok || storage.IsBase(d.Volume) || !strings.HasPrefix(storage.BaseName(d.Volume), "vm-") {
+	if !ok || storage.IsBase(d.Volume) ||
+		!strings.HasPrefix(storage.BaseName(d.Volume), "vm-") && !storage.IsSubvolume(d.Volume) {
 		return qemumigrate.Disk{}, model.Errorf(model.ErrBusy,
 			"cannot migrate guest %s: %s is %s, which cannot be transferred", id, d.Key, d.Volume)
 	}
@@ -186,7 +187,7 @@ func (d *Source) streamTimeout(name string) (time.Duration, error) {
 // disk, which is renumbered.
 func keptName(volume string) string {
 	name := storage.BaseName(volume)
-	if strings.Contains(name, "-disk-") {
+	if strings.Contains(name, "-disk-") || storage.IsSubvolume(volume) {
 		return ""
 	}
 	return name

@@ -34,6 +34,9 @@ func checkSynchronous(job pveconf.Replication, conf *pveconf.Guest, d pveconf.Pr
 		why = d.Key + " is read-only or passed through; exclude it with replicate=0"
 	case drive.Cache == "unsafe":
 		why = d.Key + " has cache=unsafe, which ignores flushes; choose another cache mode"
+	case pveconf.IsSubvolume(d.Value):
+		why = fmt.Sprintf("%s is a ZFS subvolume; replicate it on a schedule, or stop the container and convert it "+
+			"with `sauh ct move-volume %s %[1]s --storage %[3]s`", d.Key, job.Guest, name)
 	case strings.Contains(strings.TrimPrefix(d.Value, name), "base-"):
 		why = fmt.Sprintf("%s is a linked clone; make it a full copy by moving it off storage %s and back with "+
 			"`%s disk move`", d.Key, name, conf.Kind().Command())

@@ -382,7 +382,8 @@ var (
 	readable  = regexp.MustCompile(`^(iso/[^/]+|import/[^/]+(\.ova/[^/]+)?)$`) // also a disk in an OVA
 	// ownedDisk matches a volume name: an optional base of a linked clone, an optional guest directory, and a name with
 	// the owner's ID.
-	ownedDisk = regexp.MustCompile(`^(?:(?:[0-9]+/)?base-[0-9]+-[^/]+/)?(?:([0-9]+)/)?(?:vm|base)-([1-9][0-9]*)-[^/]+$`)
+	ownedDisk = regexp.MustCompile(`^(?:(?:[0-9]+/)?base(?:vol)?-[0-9]+-[^/]+/)?(?:([0-9]+)/)?` +
+		`(?:vm|base|subvol|basevol)-([1-9][0-9]*)-[^/]+$`)
 )
 
 // ownerOf returns the ID of the guest that owns a volume, from its name without the storage, or "" if it is not a
