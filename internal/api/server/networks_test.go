@@ -15,7 +15,7 @@ POST /cluster/sdn/zones zone=z1&type=simple&dns=powerdns
 POST /cluster/sdn/zones zone=z1&type=simple&dhcp=dnsmasq&ipam=pve&nodes=n1,n2
 POST /cluster/sdn/zones zone=z1&type=simple
 POST /cluster/sdn/vnets vnet=vmbr0&zone=z1
-POST /cluster/sdn/vnets vnet=v1&zone=z1&vlanaware=1
+POST /cluster/sdn/vnets vnet=v1&zone=z1&isolate-ports=1
 POST /cluster/sdn/vnets vnet=v1&zone=z1&vlanaware=0&alias=First
 POST /cluster/sdn/vnets/v1/subnets type=subnet&subnet=10.9.0.0/24&gateway=10.9.1.1
 POST /cluster/sdn/vnets/v1/subnets {"type":"subnet","subnet":"10.9.0.0/24","gateway":"10.9.0.1","snat":1,"dhcp-range":["start-address=10.9.0.10,end-address=10.9.0.19","start-address=10.9.0.30,end-address=10.9.0.39"]}

@@ -40,8 +40,9 @@ type NIC struct {
 
 // Check refuses settings with which the NIC would not reach the network's gateway.
 func (nic NIC) Check(n Network) error {
-	if nic.Tagged {
-		return model.Invalidf(nic.Key, "network %s has no VLANs; remove tag and trunks, or use a bridge of the node",
+	if nic.Tagged && !n.VLANAware {
+		return model.Invalidf(nic.Key,
+			"network %s has no VLANs; remove tag and trunks, or use a VLAN-aware VNet or a bridge of the node",
 			n.Name)
 	}
 	inside := slices.ContainsFunc(n.Subnets, func(s Subnet) bool { return s.Prefix.Contains(nic.Static) })

@@ -62,6 +62,8 @@ type Network struct {
 	Nodes []string `json:"nodes,omitempty"`
 	// Tag is the VLAN ID or the VXLAN network identifier.
 	Tag int `json:"tag,omitempty"`
+	// VLANAware lets NICs have VLAN tags and trunks. Such a network has no subnets.
+	VLANAware bool `json:"vlan_aware,omitempty"`
 	// MTU is 0 for the largest that the underlying interface allows.
 	MTU int `json:"mtu,omitempty"`
 	// Bridge is the existing bridge that carries the VLANs of a VLAN zone.

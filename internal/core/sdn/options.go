@@ -65,6 +65,15 @@ type object struct {
 	pveconf.Section
 	kind     Kind
 	problems *[]Problem
+	unused   *[]Problem
+}
+
+// noEffect reports an option, if the object has it, that is stored as in Proxmox VE but changes nothing.
+func (o object) noEffect(key, format string, args ...any) {
+	if o.has(key) {
+		text := "has no effect: " + fmt.Sprintf(format, args...)
+		*o.unused = append(*o.unused, Problem{Kind: o.kind, ID: o.ID, Key: key, Text: text})
+	}
 }
 
 // conflict reports a problem that depends on other objects or on the cluster.
@@ -119,20 +128,18 @@ func (o object) parseAddress(key, value string) netip.Addr {
 	return a
 }
 
-// address4 reads an option that works only with IPv4.
-func (o object) address4(key string) netip.Addr {
+// addressFor reads an address of the same family as a subnet.
+func (o object) addressFor(key string, subnet netip.Prefix) netip.Addr {
 	if !o.has(key) {
 		return netip.Addr{}
 	}
 	a := o.parseAddress(key, o.text(key))
-	if a.Is6() {
-		o.invalid(key, noIPv6)
+	if a.IsValid() && a.Is6() != subnet.Addr().Is6() {
+		o.invalid(key, "%s and the subnet must both be IPv4 or both be IPv6", a)
 		return netip.Addr{}
 	}
 	return a
 }
-
-const noIPv6 = "Sauh has no gateway, DHCP or NAT for IPv6; remove this option, and let a router provide them"
 
 // allowOnly reports the options that are not among known. An unsupported flag that is turned off is accepted.
 func (o object) allowOnly(known string) {
@@ -157,12 +164,8 @@ func unsupported(key string) (why string, isFlag bool) {
 	switch key {
 	case "dns", "reversedns":
 		return "Sauh has no DNS plugins; remove this option, and set 'dhcp dnsmasq' to give guests DNS names", false
-	case "dnszoneprefix":
-		return "all subnets of a VNet share one DNS domain; remove this option, and set dnszone on the zone", false
 	case "fabric":
 		return "Sauh has no fabrics; remove this option, and set peers, or omit them to use the cluster's nodes", false
-	case "vlanaware":
-		return "a VNet cannot carry VLANs; create one VNet for each VLAN, or use a VLAN-aware bridge", true
 	case "isolate-ports":
 		return "Sauh cannot isolate the ports of a VNet; remove this option, and use the guests' firewalls", true
 	case "bridge-disable-mac-learning":

@@ -50,6 +50,9 @@ func (s *State) CreatePrivate(w Environment, name string, subnet netip.Prefix, n
 			return model.Invalidf("subnet", "no private subnet is free; name one")
 		}
 	}
+	if subnet != subnet.Masked() {
+		return model.Invalidf("subnet", "%s is an address, not a subnet; use %s", subnet, subnet.Masked())
+	}
 	if !subnet.Addr().Is4() || subnet.Bits() > maxPrivateBits {
 		return model.Invalidf("subnet", "%s is not an IPv4 subnet of size /%d or larger, such as 10.100.0.0/24",
 			subnet, maxPrivateBits)

@@ -37,6 +37,7 @@ type resolver struct {
 	env      Environment
 	applied  Applied
 	problems []Problem
+	unused   []Problem // options without effect
 	zones    map[string]Network
 	networks []Network
 	vnets    []string // including those of zones that are not supported
@@ -46,13 +47,29 @@ type resolver struct {
 // meaningful only if there is no problem. The error is for a file that cannot be parsed.
 func Resolve(f Files, applied Applied, w Environment) (Applied, []Problem, error) {
 	r := &resolver{env: w, applied: applied, zones: map[string]Network{}}
+	if err := r.read(f); err != nil {
+		return Applied{}, nil, err
+	}
+	slices.SortFunc(r.networks, func(a, b Network) int { return strings.Compare(a.Name, b.Name) })
+	next := Applied{Networks: r.networks}
+	return next, append(r.problems, w.inUse(applied, next)...), nil
+}
+
+// WithoutEffect returns the options that are accepted, as in Proxmox VE, but change nothing.
+func (f Files) WithoutEffect() []Problem {
+	r := &resolver{zones: map[string]Network{}}
+	_ = r.read(f) // Resolve reports a syntax error
+	return r.unused
+}
+
+func (r *resolver) read(f Files) error {
 	for k, read := range []func(object){ZoneKind: r.zone, VNetKind: r.vnet, SubnetKind: r.subnet} {
 		file, err := f.Sections(Kind(k))
 		if err != nil {
-			return Applied{}, nil, err
+			return err
 		}
 		for i, s := range file.Sections {
-			o := object{Section: s, kind: Kind(k), problems: &r.problems}
+			o := object{Section: s, kind: Kind(k), problems: &r.problems, unused: &r.unused}
 			if indexOf(file.Sections, s.ID) < i {
 				o.invalid(o.kind.String(), "is defined twice; remove or rename one of the two")
 				continue
@@ -60,9 +77,7 @@ func Resolve(f Files, applied Applied, w Environment) (Applied, []Problem, error
 			read(o)
 		}
 	}
-	slices.SortFunc(r.networks, func(a, b Network) int { return strings.Compare(a.Name, b.Name) })
-	next := Applied{Networks: r.networks}
-	return next, append(r.problems, w.inUse(applied, next)...), nil
+	return nil
 }
 
 // CheckFile refuses new problems within the sections of a file that was written by hand. References are checked when
@@ -94,7 +109,7 @@ func (r *resolver) zone(o object) {
 	case Simple:
 		o.allowOnly("nodes mtu ipam dhcp dnszone")
 	case VLAN:
-		o.allowOnly("nodes mtu ipam bridge")
+		o.allowOnly("nodes mtu ipam bridge dnszone")
 		if z.Bridge = o.text("bridge"); !interfaceName.MatchString(z.Bridge) {
 			o.invalid("bridge", "a VLAN zone needs the name of the bridge that carries its VLANs, such as vmbr0")
 		}
@@ -122,9 +137,7 @@ func (r *resolver) zone(o object) {
 	if o.has("ipam") && o.text("ipam") != BuiltinIPAM {
 		o.invalid("ipam", "Sauh has no external IPAM plugins; use %s", BuiltinIPAM)
 	}
-	if z.Type != VLAN {
-		z.DHCP, z.Domain = readDHCP(o)
-	}
+	z.DHCP, z.Domain = readDHCP(o)
 }
 
 // BuiltinIPAM is Proxmox VE's name for leases in the cluster's own store.
@@ -140,7 +153,8 @@ func readDHCP(o object) (dhcp bool, domain string) {
 	case !domainName.MatchString(domain) || len(domain) > maxDomain:
 		o.invalid("dnszone", "%q is not a DNS domain, such as lab.internal", o.text("dnszone"))
 	case !dhcp:
-		o.invalid("dnszone", "guests get DNS names only with DHCP; set dhcp to dnsmasq, or remove this option")
+		o.noEffect("dnszone", "guests get DNS names only in a simple or vxlan zone with 'dhcp dnsmasq'")
+		domain = ""
 	}
 	return dhcp, domain
 }
@@ -150,12 +164,16 @@ func (r *resolver) vnet(o object) {
 	if o.Type != "vnet" {
 		o.invalid("type", "%q is not a section of this file; use vnet", o.Type)
 	}
-	o.allowOnly("zone tag alias " + BindKey)
+	o.allowOnly("zone tag alias vlanaware " + BindKey)
 	r.checkName(o)
 	tag := o.number("tag", 1, maxVNI)
 	n, known := r.zones[o.text("zone")]
 	n.BindAll = o.flag(BindKey)
 	n.Unbound = o.has(BindKey) && !n.BindAll
+	if n.VLANAware = o.flag("vlanaware"); n.VLANAware && n.Type == VLAN {
+		o.noEffect("vlanaware", "Sauh does not nest VLANs; use a vxlan zone, or a VLAN-aware bridge of the nodes")
+		n.VLANAware = false
+	}
 	switch {
 	case o.text("zone") == "":
 		o.invalid("zone", "is missing; name the VNet's zone")
@@ -213,12 +231,13 @@ func (r *resolver) subnet(o object) {
 	if o.Type != "subnet" {
 		o.invalid("type", "%q is not a section of this file; use subnet", o.Type)
 	}
-	o.allowOnly("vnet gateway snat " + AllowKey + " " + RangeKey + " dhcp-dns-server")
+	o.allowOnly("vnet gateway snat " + AllowKey + " " + RangeKey + " dhcp-dns-server dnszoneprefix")
 	zone, prefix := ParseSubnetID(o.ID)
 	if !prefix.IsValid() {
 		o.invalid("subnet", "%q does not name a subnet; for 192.0.2.0/24, use ZONE-192.0.2.0-24", o.ID)
 		return
 	}
+	prefix = prefix.Masked() // Proxmox VE accepts host bits, and keeps them in the ID
 	if err := checkPrefix(prefix); err != nil {
 		o.invalid("subnet", "%v", err)
 		return
@@ -235,28 +254,45 @@ func (r *resolver) subnet(o object) {
 		o.conflict("vnet",
 			"VNet %s is in zone %s, but the subnet is in zone %s; delete the subnet, and create it again",
 			vnet, r.networks[i].Zone, zone)
+	case r.networks[i].VLANAware:
+		o.conflict("vnet", "VNet %s is VLAN-aware, and so cannot have subnets; use one or the other", vnet)
 	default:
-		r.checkServices(o, r.networks[i], s)
 		r.checkOverlap(o, r.networks[i], prefix)
-		r.networks[i].Subnets = append(r.networks[i].Subnets, s)
+		r.networks[i].Subnets = append(r.networks[i].Subnets, inEffect(o, r.networks[i], s))
 	}
 }
 
-// checkServices refuses the options of a subnet that would have no effect in its network.
-func (r *resolver) checkServices(o object, n Network, s Subnet) {
-	for _, key := range []string{RangeKey, "dhcp-dns-server"} {
-		switch {
-		case !o.has(key) || n.DHCP:
-		case n.Type == VLAN:
-			o.conflict(key, "the nodes serve no DHCP in a VLAN zone; remove this option, and use the VLAN's own server")
-		default:
-			o.conflict(key, "zone %s has no DHCP; set its option dhcp to dnsmasq, or remove this option", n.Zone)
-		}
+// inEffect returns a subnet without the options that have no effect in its network, and reports those.
+func inEffect(o object, n Network, s Subnet) Subnet {
+	var noDHCP, noNAT string
+	switch {
+	case n.Type == VLAN:
+		noDHCP = "the nodes are not the gateway in a VLAN zone; use the VLAN's router"
+		noNAT = noDHCP
+	case s.Prefix.Addr().Is6():
+		noDHCP = "Sauh has no gateway, DHCP or NAT for IPv6; let a router provide them"
+		noNAT = noDHCP
+		o.noEffect("gateway", "%s", noDHCP)
+	case !s.Gateway.IsValid():
+		noDHCP = "the subnet has no gateway; set one, such as " + s.Prefix.Addr().Next().String()
+		noNAT = noDHCP
+	case !n.DHCP:
+		noDHCP = "zone " + n.Zone + " has no DHCP; set its option dhcp to dnsmasq"
 	}
-	if s.SNAT && n.Type == VLAN {
-		o.conflict("snat",
-			"the nodes are not the gateway in a VLAN zone; remove this option, and use the VLAN's router")
+	if noDHCP != "" {
+		o.noEffect(RangeKey, "%s", noDHCP)
+		o.noEffect("dhcp-dns-server", "%s", noDHCP)
+		s.Ranges, s.DNSServer = nil, netip.Addr{}
 	}
+	if noNAT != "" && s.SNAT {
+		o.noEffect("snat", "%s", noNAT)
+		s.SNAT, s.Allow = false, nil
+	}
+	if s.Gateway.Is6() {
+		s.Gateway = netip.Addr{}
+	}
+	o.noEffect("dnszoneprefix", "all subnets of a VNet share one DNS domain; set dnszone on the zone")
+	return s
 }
 
 func (r *resolver) checkOverlap(o object, n Network, prefix netip.Prefix) {
@@ -281,10 +317,7 @@ func (r *resolver) checkOverlap(o object, n Network, prefix netip.Prefix) {
 func checkPrefix(p netip.Prefix) error {
 	reserved := strings.Fields("0.0.0.0/8 127.0.0.0/8 169.254.0.0/16 224.0.0.0/3 ::/8 fe80::/10 ff00::/8")
 	special := slices.ContainsFunc(reserved, func(s string) bool { return netip.MustParsePrefix(s).Overlaps(p) })
-	switch {
-	case p != p.Masked():
-		return errors.New(p.String() + " is an address, not a subnet; use " + p.Masked().String())
-	case special:
+	if special {
 		return errors.New(p.String() + " has reserved addresses; use a private subnet, such as 10.100.0.0/24")
 	}
 	return nil
@@ -292,19 +325,11 @@ func checkPrefix(p netip.Prefix) error {
 
 func readSubnet(o object, prefix netip.Prefix) Subnet {
 	s := Subnet{
-		Prefix: prefix, Gateway: o.address4("gateway"), SNAT: o.flag("snat"), DNSServer: o.address4("dhcp-dns-server"),
+		Prefix: prefix, Gateway: o.addressFor("gateway", prefix), SNAT: o.flag("snat"),
+		DNSServer: o.addressFor("dhcp-dns-server", prefix),
 	}
 	if s.Gateway.IsValid() && !isHost(prefix, s.Gateway) {
 		o.invalid("gateway", "%s is not a host address of %s; choose one inside the subnet", s.Gateway, prefix)
-	}
-	for _, key := range []string{"snat", RangeKey, "dhcp-dns-server"} {
-		switch {
-		case !o.has(key) || key == "snat" && !s.SNAT:
-		case prefix.Addr().Is6():
-			o.invalid(key, noIPv6)
-		case !o.has("gateway"):
-			o.invalid(key, "needs a gateway; set the subnet's gateway, such as %s", prefix.Addr().Next())
-		}
 	}
 	for _, text := range pveconf.SplitList(o.text(AllowKey)) {
 		allowed, err := ParseSource(text)
@@ -365,7 +390,7 @@ func (s Subnet) parseRange(text string) (Range, error) {
 	switch {
 	case err != nil:
 		return r, err
-	case !isHost(s.Prefix, r.Start) || !isHost(s.Prefix, r.End):
+	case !s.Prefix.Contains(r.Start) || !s.Prefix.Contains(r.End): // the first and last address are never leased
 		return r, errors.New(name + " is not within the host addresses of " + s.Prefix.String() + "; use at most " +
 			s.Prefix.Addr().Next().String() + "-" + broadcastOf(s.Prefix).Prev().String())
 	case r.End.Less(r.Start):

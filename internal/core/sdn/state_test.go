@@ -77,45 +77,38 @@ func TestConfigFilesResolveToNetworks(t *testing.T) {
 func TestInvalidConfigurationIsRefused(t *testing.T) {
 	const subnet, ranged = "subnet: nat-10.2.0.0-24;vnet va;", "gateway 10.2.0.1;dhcp-range start-address="
 	for section, want := range map[string]string{
-		"evpn: e1":                                                "no evpn zones",
-		"vlan: nat;bridge vmbr1":                                  "defined twice",
-		"simple: toolongname":                                     "not a valid name",
-		"simple: z1;ipam netbox":                                  "no external IPAM",
-		"simple: z1;dns powerdns":                                 "no DNS plugins",
-		"simple: z1;peers 192.0.2.1":                              "not an option of type simple",
-		"simple: z1;dnszone a.example":                            "only with DHCP",
-		"simple: z1;dhcp dnsmasq;dnszone a/b":                     "not a DNS domain",
-		"simple: z1;nodes n9":                                     "n9 is not a node",
-		"simple: z1;mtu 1,500":                                    "not a number",
-		"vlan: z1":                                                "needs the name of the bridge",
-		"vxlan: z1;peers 192.0.2.1,2001:db8::1":                   "mixes IPv4 and IPv6",
-		"vnet: eno2;zone nat":                                     "node n2 already has an interface",
-		"vnet: lo;zone nat":                                       "reserved",
-		"vnet: v1;zone none":                                      "zone none does not exist",
-		"vnet: v1;zone nat;tag 5":                                 "has no tag",
-		"vnet: v1;zone wide":                                      "tag: is missing",
-		"vnet: v1;zone wide;tag 20":                               "already used by VNet vc",
-		"vnet: v1;zone lan;tag 20":                                "already used by VNet vb",
-		"vnet: v1;zone lan;tag 5000":                              "not a VLAN ID",
-		"vnet: v1;zone nat;vlanaware 1":                           "cannot carry VLANs",
-		"vnet: v1;zone nat;isolate-ports":                         "cannot isolate",
-		"subnet: wide-10.0.0.0-12;vnet vc":                        "overlaps 10.1.0.0/24 of network va",
-		"subnet: nat-10.100.0.128-25;vnet va":                     "a network of node n2",
-		"subnet: nat-10.2.0.1-24;vnet va":                         "use 10.2.0.0/24",
-		"subnet: nat-127.1.0.0-24;vnet va":                        "reserved addresses",
-		"subnet: wide-10.2.0.0-24;vnet va":                        "is in zone nat",
-		"subnet: nat-fd00::-64;vnet va;snat 1":                    "IPv6",
-		subnet + "gateway fd00::1":                                "IPv6",
-		subnet + "gateway 10.3.0.1":                               "not a host address",
-		subnet + "gateway 10.2.0.255":                             "not a host address",
-		subnet + "snat 1":                                         "needs a gateway",
-		subnet + "nat-allow 192.0.2.1":                            "only to NAT",
-		subnet + ranged + "10.2.0.9":                              "not a range",
-		subnet + "dhcp-dns-server 10.2.0.2":                       "needs a gateway",
-		subnet + ranged + "10.2.0.9,end-address=10.2.1.9":         "use at most 10.2.0.1-10.2.0.254",
-		subnet + ranged + "10.2.0.9,end-address=10.2.0.8":         "ends before",
-		"subnet: lan-10.2.0.0-24;vnet vb;gateway 10.2.0.1;snat 1": "VLAN's router",
-		"subnet: wide-10.2.0.0-24;vnet vc;" + ranged + "10.2.0.2,end-address=10.2.0.9": "zone wide has no DHCP",
+		"evpn: e1":                                        "no evpn zones",
+		"vlan: nat;bridge vmbr1":                          "defined twice",
+		"simple: toolongname":                             "not a valid name",
+		"simple: z1;ipam netbox":                          "no external IPAM",
+		"simple: z1;dns powerdns":                         "no DNS plugins",
+		"simple: z1;peers 192.0.2.1":                      "not an option of type simple",
+		"simple: z1;dhcp dnsmasq;dnszone a/b":             "not a DNS domain",
+		"simple: z1;nodes n9":                             "n9 is not a node",
+		"simple: z1;mtu 1,500":                            "not a number",
+		"vlan: z1":                                        "needs the name of the bridge",
+		"vxlan: z1;peers 192.0.2.1,2001:db8::1":           "mixes IPv4 and IPv6",
+		"vnet: eno2;zone nat":                             "node n2 already has an interface",
+		"vnet: lo;zone nat":                               "reserved",
+		"vnet: v1;zone none":                              "zone none does not exist",
+		"vnet: v1;zone nat;tag 5":                         "has no tag",
+		"vnet: v1;zone wide":                              "tag: is missing",
+		"vnet: v1;zone wide;tag 20":                       "already used by VNet vc",
+		"vnet: v1;zone lan;tag 20":                        "already used by VNet vb",
+		"vnet: v1;zone lan;tag 5000":                      "not a VLAN ID",
+		"vnet: v1;zone nat;isolate-ports":                 "cannot isolate",
+		"subnet: wide-10.0.0.0-12;vnet vc":                "overlaps 10.1.0.0/24 of network va",
+		"subnet: nat-10.100.0.128-25;vnet va":             "a network of node n2",
+		"subnet: nat-127.1.0.0-24;vnet va":                "reserved addresses",
+		"subnet: wide-10.2.0.0-24;vnet va":                "is in zone nat",
+		"vnet: v1;zone nat;vlanaware maybe":               "not a boolean",
+		subnet + "gateway fd00::1":                        "IPv6",
+		subnet + "gateway 10.3.0.1":                       "not a host address",
+		subnet + "gateway 10.2.0.255":                     "not a host address",
+		subnet + "nat-allow 192.0.2.1":                    "only to NAT",
+		subnet + ranged + "10.2.0.9":                      "not a range",
+		subnet + ranged + "10.2.0.9,end-address=10.2.1.9": "use at most 10.2.0.1-10.2.0.254",
+		subnet + ranged + "10.2.0.9,end-address=10.2.0.8": "ends before",
 	} {
 		s := appliedSample(t)
 		typ, _, _ := strings.Cut(section, ":")
@@ -123,6 +116,69 @@ func TestInvalidConfigurationIsRefused(t *testing.T) {
 		s.Pending[k] += strings.ReplaceAll(section, ";", "\n\t") + "\n"
 		t.Run(section, func(t *testing.T) { wantRefusal(t, s.Apply(sampleEnvironment()), want) })
 	}
+}
+
+func TestOptionsWithoutEffectAreStoredAsInProxmoxVEAndReported(t *testing.T) {
+	const ranged = ";dhcp-range start-address=10.2.0.0,end-address=10.2.0.255"
+	for section, want := range map[string]string{
+		"simple: z1;dnszone a.example":            "zone z1: dnszone: has no effect",
+		"vlan: z1;bridge vmbr0;dnszone a.example": "zone z1: dnszone: has no effect",
+		"vnet: v1;zone lan;tag 7;vlanaware 1":     "does not nest VLANs",
+		"subnet: wide-10.2.0.0-24;vnet vc;gateway 10.2.0.1" +
+			ranged: "dhcp-range: has no effect: zone wide has no DHCP",
+		"subnet: wide-10.2.0.0-24;vnet vc;gateway 10.2.0.1;dhcp-dns-server 10.2.0.2":           "zone wide has no DHCP",
+		"subnet: lan-10.2.0.0-24;vnet vb" + ranged:                                             "VLAN's router",
+		"subnet: lan-10.2.0.0-24;vnet vb;gateway 10.2.0.1;snat 1":                              "snat: has no effect",
+		"subnet: nat-10.2.0.0-24;vnet va;snat 1":                                               "has no gateway",
+		"subnet: nat-10.2.0.0-24;vnet va;dnszoneprefix office":                                 "share one DNS domain",
+		"subnet: nat-fd00::-64;vnet va;gateway fd00::1":                                        "IPv6",
+		"subnet: nat-fd00::-64;vnet va;dhcp-range start-address=fd00::10,end-address=fd00::20": "IPv6",
+	} {
+		s := appliedSample(t)
+		typ, _, _ := strings.Cut(section, ":")
+		k := map[string]sdn.Kind{"vnet": sdn.VNetKind, "subnet": sdn.SubnetKind}[typ]
+		s.Pending[k] += strings.ReplaceAll(section, ";", "\n\t") + "\n"
+		testutil.Must(t, sdn.CheckFile(k, nil, []byte(s.Pending[k])))
+		testutil.Must(t, s.Apply(sampleEnvironment()))
+		if got := s.Running.WithoutEffect(); len(got) != 1 || !strings.Contains(got[0].String(), want) {
+			t.Errorf("%s: got %q, want %q", section, got, want)
+		}
+		for _, n := range s.Applied.Networks {
+			for i, subnet := range n.Subnets {
+				if i > 0 &&
+					(subnet.SNAT || subnet.Ranges != nil || subnet.DNSServer.IsValid() || subnet.Gateway.Is6()) {
+					t.Errorf("%s: the nodes get %+v", section, subnet)
+				}
+			}
+			if n.VLANAware {
+				t.Errorf("%s: network %s is VLAN-aware", section, n.Name)
+			}
+		}
+	}
+}
+
+func TestASubnetMayHaveHostBitsAndARangeThatCoversIt(t *testing.T) {
+	s := appliedSample(t)
+	s.Pending[sdn.SubnetKind] = "subnet: nat-10.78.10.0-21\n\tvnet va\n\tgateway 10.78.8.1\n" +
+		"\tdhcp-range start-address=10.78.8.0,end-address=10.78.15.255\n"
+	testutil.Must(t, s.Apply(sampleEnvironment()))
+	subnet := s.Applied.Networks[0].Subnets[0]
+	last, _ := subnet.PickLast(func(netip.Addr) bool { return false })
+	if subnet.Prefix.String() != "10.78.8.0/21" || last.String() != "10.78.15.254" {
+		t.Errorf("got %s, whose last address is %s", subnet.Prefix, last)
+	}
+}
+
+func TestOnlyAVLANAwareVNetTakesTaggedNICs(t *testing.T) {
+	s, nic := appliedSample(t), sdn.NIC{Key: "net0", Tagged: true}
+	s.Pending[sdn.VNetKind] += "\nvnet: trunk\n\tzone wide\n\ttag 30\n\tvlanaware true\n"
+	testutil.Must(t, s.Apply(sampleEnvironment()))
+	trunk, _ := s.Applied.Network("trunk")
+	testutil.Must(t, nic.Check(trunk))
+	plain, _ := s.Applied.Network("vc")
+	wantRefusal(t, nic.Check(plain), "has no VLANs")
+	s.Pending[sdn.SubnetKind] += "\nsubnet: wide-10.2.0.0-24\n\tvnet trunk\n"
+	wantRefusal(t, s.Apply(sampleEnvironment()), "cannot have subnets")
 }
 
 func TestDisconnectingChangeNamesAffectedGuests(t *testing.T) {

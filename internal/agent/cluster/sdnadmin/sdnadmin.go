@@ -165,6 +165,7 @@ func (s *Service) EditSDN(ctx context.Context, token string, k sdn.Kind, id stri
 
 // ApplySDN implements api.SDN.
 func (s *Service) ApplySDN(ctx context.Context, token string, unlock bool) (string, error) {
+	var unused []sdn.Problem
 	revision, err := s.changeIn(ctx, "apply the SDN configuration", token, func(u *update, env sdn.Environment) error {
 		if u.apply = true; unlock {
 			u.Lock = ""
@@ -172,12 +173,16 @@ func (s *Service) ApplySDN(ctx context.Context, token string, unlock bool) (stri
 		if err := u.Apply(env); err != nil {
 			return err
 		}
+		unused = u.Running.WithoutEffect()
 		return s.Recoverable.CheckNetworks(u.Applied)
 	})
 	if err != nil {
 		return "", err
 	}
 	return s.Tasks.Start(ctx, "reloadnetworkall", "", func(ctx context.Context, t *task.Task) error {
+		for _, p := range unused {
+			t.Logf("NOTE: %s", p)
+		}
 		return s.report(ctx, revision, t.Logf)
 	})
 }
@@ -226,7 +231,8 @@ func (s *Service) SDNProblems() ([]sdn.Problem, error) {
 	return problems, err
 }
 
-// Warnings returns the problems that prevent the pending changes in a configuration file from being applied.
+// Warnings returns the options in a configuration file that have no effect, and the problems that prevent its pending
+// changes from being applied.
 func (s *Service) Warnings(file string) (out []string) {
 	k, isSDN := sdn.KindOfFile(file)
 	if !isSDN {
@@ -235,6 +241,12 @@ func (s *Service) Warnings(file string) (out []string) {
 	problems, err := s.SDNProblems()
 	if err != nil {
 		return []string{"the pending changes cannot be applied: " + err.Error()}
+	}
+	st, _ := stateIn(s.Cache.Snapshot()) // SDNProblems has reported the error
+	for _, p := range st.Pending.WithoutEffect() {
+		if p.Kind == k {
+			out = append(out, p.String())
+		}
 	}
 	for _, p := range problems {
 		if p.Kind == k {

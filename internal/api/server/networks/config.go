@@ -31,14 +31,13 @@ func NewConfig(s api.SDN) *Config { return &Config{sdn: s} }
 func options(k sdn.Kind) (params []rest.Param) {
 	supported := map[sdn.Kind]string{
 		sdn.ZoneKind:   "bridge dhcp dnszone ipam mtu nodes peers vxlan-port",
-		sdn.VNetKind:   "alias tag zone " + sdn.BindKey,
-		sdn.SubnetKind: "dhcp-dns-server gateway snat " + sdn.AllowKey,
+		sdn.VNetKind:   "alias tag vlanaware zone " + sdn.BindKey,
+		sdn.SubnetKind: "dhcp-dns-server dnszoneprefix gateway snat " + sdn.AllowKey,
 	}
 	unsupported := map[sdn.Kind]string{
 		sdn.ZoneKind: "advertise-subnets bridge-disable-mac-learning controller disable-arp-nd-suppression dns dp-id " +
 			"exitnodes exitnodes-local-routing exitnodes-primary fabric mac reversedns rt-import tag vrf-vxlan",
-		sdn.VNetKind:   "isolate-ports vlanaware",
-		sdn.SubnetKind: "dnszoneprefix",
+		sdn.VNetKind: "isolate-ports",
 	}
 	for name := range strings.FieldsSeq(supported[k]) {
 		params = append(params, rest.Text(name))
