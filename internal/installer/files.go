@@ -75,7 +75,7 @@ func (i *installation) writeFiles() error {
 			return err
 		}
 	}
-	return nil
+	return i.writeHook()
 }
 
 // writeFile creates missing directories with dirMode. The file is world-readable if dirMode is, and private otherwise.

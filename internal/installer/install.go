@@ -107,7 +107,7 @@ func (i *installation) format(ctx context.Context) (err error) {
 	if err := i.run(ctx, append(wipe, disk), settle,
 		[]string{
 			"sgdisk", "--clear", "--new=1:0:+1M", "--typecode=1:ef02", "--new=2:0:+512M", "--typecode=2:ef00",
-			"--new=3:0:+1G", "--typecode=3:8300", "--new=4:0:0", "--typecode=4:8300",
+			"--new=3:0:+1G", "--typecode=3:8300", "--new=4:0:" + i.rootEnd(), "--typecode=4:8300",
 			"--change-name=4:" + unfinishedLabel, disk,
 		},
 		settle, []string{"udevadm", "wait", "--timeout=120", i.esp, i.boot, i.root},

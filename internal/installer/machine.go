@@ -196,6 +196,10 @@ var ErrNoAnswer = errors.New("no answer file")
 
 // ReadAnswer returns answer.toml from the file system labeled PROXMOX-AIS.
 func (m Machine) ReadAnswer(ctx context.Context) ([]byte, error) {
+	return m.readAttached(ctx, "answer.toml")
+}
+
+func (m Machine) readAttached(ctx context.Context, name string) ([]byte, error) {
 	devices, err := m.blockDevices(ctx)
 	if err != nil {
 		return nil, err
@@ -214,9 +218,9 @@ func (m Machine) ReadAnswer(ctx context.Context) ([]byte, error) {
 	if err := m.run(ctx, []string{"mount", "--mkdir", "--read-only", device, dir}); err != nil {
 		return nil, err
 	}
-	data, err := os.ReadFile(dir + "/answer.toml")
+	data, err := os.ReadFile(dir + "/" + name)
 	if errors.Is(err, os.ErrNotExist) {
-		err = fmt.Errorf("%s has the label PROXMOX-AIS, but no answer.toml in its top directory", device)
+		err = fmt.Errorf("%s has the label PROXMOX-AIS, but no %s in its top directory", device, name)
 	}
 	return data, errors.Join(err, m.run(ctx, []string{"umount", dir}))
 }

@@ -17,13 +17,17 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/netconf"
+	"sauh.dev/sauh/internal/core/units"
 )
 
 // Plan describes one installation. Its Set methods validate user input, and return a *[Problem].
 type Plan struct {
 	Disk Disk
 	// Ext4 selects ext4 instead of XFS for the root file system, which holds the storage "local".
-	Ext4         bool
+	Ext4 bool
+	// UsedBytes is how much of the disk the partitions take, or 0 for all of it.
+	UsedBytes    int64
+	Hook         Hook
 	Node, Domain string
 	// Password is root's, as a crypt hash if Hashed is set.
 	Password string
@@ -88,6 +92,24 @@ func (p *Plan) SetPassword(text string) error {
 }
 
 var zoneName = regexp.MustCompile(`^[A-Z][\w+-]*(/[A-Z][\w+-]*)*$`)
+
+// SetUsedSize leaves the disk beyond the given number of GiB unpartitioned.
+func (p *Plan) SetUsedSize(gib float64) error {
+	if !(gib >= float64(minDiskBytes/units.GiB) && gib < 1<<30) {
+		return fmt.Errorf("use a size in GiB of at least %d", minDiskBytes/units.GiB)
+	}
+	p.UsedBytes = int64(gib * float64(units.GiB))
+	return nil
+}
+
+// rootEnd is the end of the last partition, for sgdisk.
+func (p *Plan) rootEnd() string {
+	const backupTable = 2 * units.MiB // at the end of the disk, with alignment
+	if p.UsedBytes == 0 || p.UsedBytes > p.Disk.SizeBytes-backupTable {
+		return "0"
+	}
+	return fmt.Sprint(p.UsedBytes/units.MiB, "M")
+}
 
 // SetTimeZone accepts a name of the time zone database.
 func (p *Plan) SetTimeZone(text string) error {

@@ -32,6 +32,8 @@ type File struct {
 	disks, mgmtNIC, clusterNIC filter
 	overwrite                  bool
 	join                       api.PasswordJoin
+	hookURL                    string
+	hookFingerprint            []byte
 }
 
 // Parse reads an answer file.
@@ -47,13 +49,33 @@ func Parse(data []byte) (*File, error) {
 	a.diskSetup(f)
 	a.clusterNetwork(f)
 	a.membership(f)
+	a.firstBoot(f)
 	a.plan.Serial = strings.TrimPrefix(f.choice("console.serial", "none", "ttyS0", "ttyS1", "ttyS2", "ttyS3"), "none")
-	for _, section := range []string{
-		"network.interface-name-pinning.", "disk-setup.lvm.", "disk-setup.zfs.", "disk-setup.btrfs.",
-	} {
-		f.refuse("is not supported; remove it", f.below(section)...)
-	}
+	f.refuse("is not supported; remove it", slices.Concat(f.below("disk-setup.zfs."), f.below("disk-setup.btrfs."))...)
+	f.refuse("is not supported; install on one NIC without a VLAN, and change the network afterwards",
+		slices.Concat(f.below("network.bond."), f.below("network.vlan."))...)
+	a.ignore(f, "Sauh needs no subscription", f.below("global.subscription-key")...)
+	a.ignore(f, "NICs keep their usual names", f.below("network.interface-name-pinning.")...)
 	return a, f.finish()
+}
+
+// ignore accepts those of the named fields that are set, with a notice.
+func (a *File) ignore(f *fields, why string, names ...string) {
+	for _, name := range names {
+		if f.has(name) {
+			a.Notices = append(a.Notices, name+" has no effect: "+why)
+			delete(f.values, name)
+		}
+	}
+}
+
+// parseFingerprint returns a SHA-256 hash that is written with any colons and spaces, or nil.
+func parseFingerprint(text string) []byte {
+	sum, err := hex.DecodeString(strings.Join(strings.Fields(strings.ReplaceAll(text, ":", " ")), ""))
+	if err != nil || len(sum) != 32 {
+		return nil
+	}
+	return sum
 }
 
 // keyboards maps Proxmox VE's names to XKB layouts.
@@ -144,6 +166,12 @@ func (a *File) network(f *fields) {
 
 func (a *File) diskSetup(f *fields) {
 	a.plan.Ext4 = f.choice("disk-setup.filesystem", "xfs", "ext4") == "ext4"
+	const lvm = "disk-setup.lvm."
+	if f.has(lvm + "hdsize") {
+		f.check(lvm+"hdsize", a.plan.SetUsedSize(f.number(lvm+"hdsize")))
+	}
+	a.ignore(f, "the system and the storage local share one partition, without LVM or swap",
+		lvm+"swapsize", lvm+"maxroot", lvm+"maxvz", lvm+"minfree")
 	a.overwrite = f.flag("disk-setup.overwrite")
 	a.disks = f.filter("disk-setup.filter")
 	if a.disks.empty() && f.has("disk-setup.filter-match") {
@@ -183,8 +211,8 @@ func (a *File) membership(f *fields) {
 			f.fail("cluster.password", "is missing")
 		}
 		f.set("cluster.fingerprint", func(text string) error {
-			sum, err := hex.DecodeString(strings.Join(strings.Fields(strings.ReplaceAll(text, ":", " ")), ""))
-			if err != nil || len(sum) != 32 {
+			sum := parseFingerprint(text)
+			if sum == nil {
 				return errors.New(
 					"is not a SHA-256 fingerprint; copy both of its lines from the member's console into one",
 				)

@@ -26,6 +26,7 @@ type fields struct {
 var knownField = regexp.MustCompile(strings.ReplaceAll(`^\s*(fqdn(\.source|\.domain)?|timezone|`+
 	`root~password(~hashed)?|`+
 	`root~ssh~keys|keyboard|reboot~(mode|on~error)|country|mailto|source|cidr|gateway|dns|filter(\.\w+|~match)?|`+
+	`subscription~key|lvm\.(hdsize|swapsize|maxroot|maxvz|minfree)|url|cert~fingerprint|ordering|`+
 	`filesystem|disk~list|overwrite|create|ha~profile|join(~key)?|fingerprint|password|serial)\s*=`, "~", "[-_]"))
 
 func decode(data []byte) (*fields, error) {
@@ -59,10 +60,10 @@ func decode(data []byte) (*fields, error) {
 		switch section := strings.ReplaceAll(name, "_", "-"); {
 		case !isSection:
 			f.fail(name, "is in no section; write the section's name above it, such as [global]")
-		case section == "first-boot", section == "post-installation-webhook":
-			f.fail("["+name+"]", "is not supported; remove it")
-		case !slices.Contains([]string{"global", "network", "disk-setup", "cluster", "console"}, section):
-			f.fail("["+name+"]", "unknown section; use global, network, disk-setup, cluster or console")
+		case section == "post-installation-webhook":
+			f.fail("["+name+"]", "is not supported; call it from a program in [first-boot]")
+		case !slices.Contains([]string{"global", "network", "disk-setup", "first-boot", "cluster", "console"}, section):
+			f.fail("["+name+"]", "unknown section; use global, network, disk-setup, first-boot, cluster or console")
 		}
 	}
 	f.flatten("", tables)
@@ -116,6 +117,13 @@ func (f *fields) take[T any](name, kind string) T {
 func (f *fields) text(name string) string { return f.take[string](name, "one text in double quotes") }
 
 func (f *fields) flag(name string) bool { return f.take[bool](name, "true or false, without quotes") }
+
+func (f *fields) number(name string) float64 {
+	if whole, ok := f.values[name].(int64); ok {
+		f.values[name] = float64(whole)
+	}
+	return f.take[float64](name, "a number, without quotes")
+}
 
 func (f *fields) list(name string) (texts []string) {
 	const kind = `a list of texts, such as ["a"]`

@@ -35,6 +35,7 @@ func (a *File) Plan(ctx context.Context, m installer.Machine, reinstall bool) (*
 		f.check("cluster.cidr", p.SetClusterAddress(p.Cluster.Address.String())) // it may overlap the subnet from DHCP
 		f.check("cluster.cidr", m.CheckUnused(ctx, p.Cluster))
 	}
+	a.loadHook(ctx, m, &p, f)
 	switch {
 	case f.err != nil:
 	case p.JoinKey != "":
