@@ -33,6 +33,7 @@ copy_files() {
 	done
 	install -D -m 644 "$src/packaging/conf/networking.conf" "$units/networking.service.d/sauh.conf"
 	install -D -m 644 "$src/packaging/conf/lxc-net.conf" "$units/lxc-net.service.d/sauh.conf"
+	install -D -m 644 -t "$to/share/sauh/monitoring" "$src"/packaging/monitoring/*
 	for unit in "$src"/packaging/systemd/*.service; do
 		sed "s,/usr/local/,$prefix/,g" "$unit" >"$units/${unit##*/}"
 	done
@@ -54,7 +55,7 @@ remove_files() {
 		die "sauh-agent is running from $to/bin/sauh: drain this node with 'sauh node drain NODE', then run" \
 			"'systemctl disable --now sauh-drain sauh-agent sauh-guard'"
 	fi
-	rm -rf "$to/lib/sauh" "$doc"
+	rm -rf "$to/lib/sauh" "$to/share/sauh/monitoring" "$doc"
 	rm -f "$to/bin/sauh" "$bash" "$zsh" "$fish" "$man/sauh.1" "$man"/sauh-*.1 "$units/networking.service.d/sauh.conf" \
 		"$units/sauh-agent.service" "$units/sauh-guard.service" "$units/sauh-drain.service" \
 		"$units/lxc-net.service.d/sauh.conf" \

@@ -68,7 +68,8 @@ func TestThePackageFromInstallationToPurge(t *testing.T) {
 	m.expect(`"$SRC/deb/build.sh" 1.2.3 stand-ins out; dpkg-deb -f out/sauh_1.2.3_amd64.deb; dpkg-deb -c out/*.deb`,
 		"Version: 1.2.3", "qemu-system-x86 (>= 1:10.0.11)",
 		"./usr/bin/sauh\n", "./usr/lib/sauh/sauh-guest\n", "man1/sauh-vm.1.gz", "completions/sauh\n",
-		"doc/sauh/copyright", "docs/how-to/install.md", "modprobe.d/60-sauh.conf", "!./usr/local")
+		"doc/sauh/copyright", "docs/how-to/install.md", "modprobe.d/60-sauh.conf", "!./usr/local",
+		"./usr/share/sauh/monitoring/alerts.yml", "./usr/share/sauh/monitoring/dashboard.json")
 	m.expect(`dpkg-deb -R out/*.deb p; cp -R p/* .; cat usr/lib/systemd/system/*.service`,
 		"ExecStart=/usr/bin/sauh agent", "ExecStart=/usr/bin/sauh guard", "exec /usr/bin/sauh node down", "!/usr/local")
 

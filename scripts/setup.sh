@@ -59,7 +59,7 @@ if grep -qs Y /sys/module/apparmor/parameters/enabled; then LAB="$LAB apparmor";
 SERVERS='docker-registry openssh-server bind9 bind9-dnsutils slapd samba-ad-dc samba-ad-provision samba-dsdb-modules'
 BROWSER='chromium virt-viewer xvfb libatomic1'
 TESTS="$SERVERS $BROWSER git make openssl qemu-guest-agent rsync vim bzip2 restic"
-TESTS="$TESTS lvm2 thin-provisioning-tools btrfs-progs"
+TESTS="$TESTS lvm2 thin-provisioning-tools btrfs-progs promtool"
 COMPILER='gcc libc6-dev'
 STUDY='ffmpeg pandoc librsvg2-bin weasyprint fonts-liberation fonts-dejavu-core'
 # libguestfs builds its appliance from an installed kernel.
@@ -117,7 +117,7 @@ race) if privileged; then lab $TESTS $COMPILER; else command -v gcc >/dev/null |
 study) lab $STUDY ;;
 files) lab $FILES ;;
 full)
-	tests $COMPILER $STUDY $FILES $ISO fence-agents python3 fio postgresql
+	tests $COMPILER $STUDY $FILES $ISO fence-agents python3 fio postgresql prometheus
 	if privileged; then install_packer; fi
 	install_opentofu
 	;;

@@ -88,6 +88,18 @@ func (m *Member) namedCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate,
 	return m.CustomCert.For(hello)
 }
 
+// servedCertificates returns the certificates that clients get from this node. Those that it lacks are nil.
+func (m *Member) servedCertificates() map[string]*x509.Certificate {
+	all := map[string]*x509.Certificate{"custom": m.CustomCert.Leaf()}
+	if m.Certs != nil {
+		all["node"], all["ca"] = m.Certs.Cert(), m.Certs.CA()
+	}
+	if cert := m.ACME.ForName(m.ClusterAddress.ClusterAddress().Name); cert != nil {
+		all["cluster"] = cert.Leaf
+	}
+	return all
+}
+
 // verifyServer checks the certificate of an agent that this node calls. The membership check is skipped until the store
 // cache is loaded, because a node without an etcd member loads the cache through such a call.
 func (m *Member) verifyServer(cs tls.ConnectionState) error {

@@ -430,6 +430,7 @@ func (a *Agent) startWork(m *Member) {
 	m.Routines.Go(func() { m.DiskFaults.Report(m.Ctx) })
 	m.Routines.Go(func() { m.Load.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Metrics.Run(m.Ctx) })
+	m.Routines.Go(func() { m.ConfigFiles.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Addresses.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Thaws.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Balloons.Run(m.Ctx) })

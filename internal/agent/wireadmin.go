@@ -180,11 +180,13 @@ func (l *adminLayer) wireConfiguration(a *Agent, timings lease.Params) {
 		Store:    l.usersStore(),
 		Writable: l.Membership.Writable, Online: l.Liveness.Online, Storages: l.Storages, Replication: l.Replication,
 		SDNWarnings: l.SDN.Warnings, CheckMigrationNetwork: l.migrationNetwork().Check, Recoverable: l.Recoverable,
+		Certificate: l.CustomCert, NodeCertFile: a.Opts.Paths.NodeCert(),
 		Guests: provision.NewFileWriter(provision.FileWriterDeps{
 			Editor: l.Editor, Importer: l.Importer, Migrate: l.MigrationSource.Migrate, Tasks: a.Tasks,
 			MayDelete: l.Replication.BeforeDestroy, Storages: l.Storages,
 		}),
 	})
+	l.CustomCert.DropFiles = func() error { return l.ConfigFiles.DropCertificateFiles(l.Ctx) }
 }
 
 // wireNotifications creates the notification service. It runs doctor through the backend, which is set afterwards.

@@ -64,7 +64,7 @@ func (l *guestLayer) wireMembership() {
 func (l *guestLayer) wireHooks(a *Agent) {
 	l.Hooks = guest.NewHooks(guest.HooksDeps{
 		Log: l.Log, Store: l.Store, Files: l.Guests, Storages: l.Storages, CheckFile: guest.Executable,
-		Snippets: l.Snippets, Dir: filepath.Join(a.Opts.Paths.State, "hookscripts"),
+		Snippets: l.Snippets, Dir: filepath.Join(a.Opts.Paths.State, "hookscripts"), Locks: l.Tasks.Locks,
 	})
 }
 
@@ -217,6 +217,19 @@ func (l *runtimeLayer) wireMetrics(up *Member, a *Agent) {
 		BackupJobs: func() ([]api.BackupJob, error) { return up.BackupJobs.BackupJobs() },
 		Heartbeats: func() *heartbeat.Service { return up.Heartbeats.Sender() },
 		HAStatus:   func(ctx context.Context) (api.HAStatus, error) { return up.Backend.HA.HAStatus(ctx) },
+		Traffic:    network.AllTraffic, Online: l.Liveness.Online, Certificates: up.servedCertificates,
+		Replications: func(ctx context.Context) ([]api.Replication, string, error) {
+			return up.Replication.Replications(ctx)
+		},
+		Sources: func() metrics.Sources {
+			b := &up.Backend
+			return metrics.Sources{
+				Backups: b.BackupCatalog.List, BackupInventory: b.BackupJobs.BackupInventory,
+				QueryCeph: b.Ceph.QueryCeph,
+				Disks:     b.HostSettings.BlockDevices, DiskHealth: b.NodeDisks.DiskHealth,
+				ZFSPools: b.NodeDisks.ZFSPools,
+			}
+		},
 	})
 }
 

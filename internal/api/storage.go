@@ -50,6 +50,8 @@ type Storages interface {
 	Content(ctx context.Context, name string) ([]storage.Volume, error)
 	// VolumePath returns the path by which programs on this node open a volume.
 	VolumePath(ctx context.Context, volid string) (string, error)
+	// PlannedPath returns the path that a volume will have once it exists. It does not access the storage.
+	PlannedPath(volid string) (string, error)
 	AllocateVolume(ctx context.Context, name string, a storage.Allocation) (storage.Volume, error)
 	// FileUsers lists the guests whose configuration, pending changes or snapshots name an ISO image or a snippet.
 	FileUsers(ctx context.Context, volid string) ([]FileUser, error)

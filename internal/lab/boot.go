@@ -200,7 +200,7 @@ func prepareContainers() error {
 func CompatiblePrograms() []string {
 	return []string{
 		"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh", "qmrestore", "vzdump",
-		"pveversion", "pveam",
+		"pveversion", "pveam", "pvenode", "pvereport", "pvesubscription", "pve-firewall",
 	}
 }
 

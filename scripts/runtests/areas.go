@@ -39,7 +39,7 @@ func labAreas() []labArea {
 		},
 		{"migration", "", lab("drain", "migrate*", "movedisk"), busyLabs},
 		{"integrity", "", lab("integrity*"), busyLabs},
-		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "outage", "verdict"), idleLabs},
+		{"ha", "", lab("ha", "health", "hung", "leave", "monitoring", "notify", "outage", "verdict"), idleLabs},
 		{"fencing", "", lab("bmc", "fence", "ipmi"), busyLabs},
 		{"replication", "", lab("failover", "replicate*", "zfs"), busyLabs},
 		{"synchronous", "", lab("sync*"), busyLabs},

@@ -190,6 +190,7 @@ func addStorageChecks(checks map[string]access.Check) {
 		"DELETE" + st + "content/{volume}": allocate,
 		"DELETE" + st + "prunebackups":     allocate,
 	})
+	checks["GET /sauh/nodes/{node}/storage/{storage}/path"] = needs(stPath, "Datastore.Allocate")
 	checks["GET /sauh/nodes/{node}/storage/{storage}/users"] = needs(stPath, "Datastore.Allocate")
 	for _, action := range []string{"list", "download"} { // and storage.MayHaveBackups and api.MayUseBackup
 		checks["GET"+st+"file-restore/"+action] = access.LoggedIn{}

@@ -13,6 +13,12 @@ const decidedByHandlers = `GET /version
 GET /cluster
 GET /cluster/tasks
 GET /cluster/log
+GET /cluster/mapping
+GET /cluster/metrics
+GET /nodes/{node}
+GET /nodes/{node}/apt
+GET /nodes/{node}/ceph/cfg
+GET /nodes/{node}/certificates
 GET /cluster/mapping/dir
 GET /cluster/mapping/pci
 GET /cluster/mapping/usb

@@ -72,7 +72,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 
 	memberOnly := slices.Concat(
 		guestRoutes(b, s), storageRoutes(b, s), haRoutes(b, s), accessRoutes(b, s, opts), adminRoutes(b, s, opts),
-		unsupported.Routes(),
+		unsupported.Routes(), indexRoutes(),
 	)
 	for _, rt := range memberOnly {
 		routes = append(routes, rest.MemberOnly(rest.WaitForGuestLock(rt, b.Locks)))
@@ -167,7 +167,7 @@ func adminRoutes(b Backend, s shared, opts Options) []rest.Route {
 		node.NewDisks(b.NodeDisks).Routes(),
 		node.ConfigRoutes(b.NodeConfig),
 		acme.New(b.ACME).Routes(),
-		metrics.New(b.Measurements, s.checkOwner).Routes(),
+		metrics.New(b.Measurements, b.Cluster, s.members, s.checkOwner).Routes(),
 		networks.NewConfig(b.SDN).Routes(),
 		networks.NewPrivate(b.Networks).Routes(),
 		networks.NewAddresses(b.Networks, b.Leases).Routes(),

@@ -78,6 +78,16 @@ func (env *Env) Confirm(question string) (bool, error) {
 	return strings.TrimSpace(answer) == "yes", nil
 }
 
+// Ask prints a prompt and reads one line, without consuming the answers to later questions.
+func (env *Env) Ask(prompt string) (string, error) {
+	fmt.Fprint(env.Stderr, prompt)
+	answer, err := bufio.NewReader(bytewise{env.Stdin}).ReadString('\n')
+	if err != nil && answer == "" {
+		return "", fmt.Errorf("read the answer: %w", err)
+	}
+	return strings.TrimSpace(answer), nil
+}
+
 // ReadSecret reads a line from standard input. On a terminal it prompts for what and hides the input.
 func (env *Env) ReadSecret(what string) (string, error) {
 	if fd, tty := output.Terminal(env.Stdin); tty {

@@ -29,7 +29,9 @@ func Commands(env *command.Env) []*cobra.Command {
 	hidden := []*cobra.Command{
 		qmCommand(env), pctCommand(env), pvesmCommand(env), pvesrCommand(env), pveumCommand(env), pvecephCommand(env),
 		pveshCommand(env), qmrestoreCommand(env), vzdumpCommand(env), pveversionCommand(env), pveamCommand(env),
+		pvenodeCommand(env),
 	}
+	hidden = append(hidden, smallPrograms(env)...)
 	for _, program := range hidden {
 		program.Hidden = true // 'sauh compat' lists them
 	}
@@ -82,7 +84,7 @@ type pveRun struct {
 func Programs() []string {
 	return []string{
 		"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh", "qmrestore", "vzdump",
-		"pveversion", "pveam",
+		"pveversion", "pveam", "pvenode", "pvereport", "pvesubscription", "pve-firewall",
 	}
 }
 

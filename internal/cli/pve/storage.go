@@ -3,6 +3,7 @@ package pve
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -97,6 +98,11 @@ func volumePath(r *pveRun) error {
 	}
 	r.params.Set("storage", name)
 	data, err := r.call("GET /nodes/{node}/storage/{storage}/content/{volume}")
+	if errors.Is(err, model.ErrNotFound) { // scripts ask where to put a file
+		if planned, plannedErr := r.call("GET /sauh/nodes/{node}/storage/{storage}/path"); plannedErr == nil {
+			data, err = slices.Concat([]byte(`{"path":`), planned, []byte("}")), nil
+		}
+	}
 	if err != nil {
 		return err
 	}

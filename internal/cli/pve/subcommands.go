@@ -59,6 +59,15 @@ func upstreamCommands() map[string]string {
 
 		"pveam": "available download help list remove update",
 
+		"pvenode":              "acme apt cert config help migrateall startall stopall task wakeonlan",
+		"pvenode acme":         "account cert plugin",
+		"pvenode acme account": "deactivate info list register update",
+		"pvenode acme cert":    "order renew revoke",
+		"pvenode acme plugin":  "add config list remove set",
+		"pvenode cert":         "delete info set",
+		"pvenode config":       "get set",
+		"pvenode task":         "list log status",
+
 		"pvesh": "create delete get help ls set usage",
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"sauh.dev/sauh/internal/host/sys"
@@ -20,7 +21,12 @@ import (
 // by the names and addresses in the cluster certificate, and accept no other certificate. It is safe for concurrent
 // use.
 type Custom struct {
-	file    string // the chain and its key
+	// DropFiles, unless nil, deletes the configuration files that [Custom.FollowFiles] reads. It is called before
+	// another certificate replaces theirs. Set it before the first use.
+	DropFiles func() error
+
+	mu      sync.Mutex // serializes changes
+	file    string     // the chain and its key
 	cluster *x509.Certificate
 	cert    atomic.Pointer[tls.Certificate]
 }
@@ -54,41 +60,96 @@ func (o *Custom) Leaf() *x509.Certificate {
 
 // Set installs a PEM chain, leaf first, and its PEM key. Without a key, it reuses the current one. It returns
 // ErrMismatch if they do not belong together.
-func (o *Custom) Set(chain, key []byte) error { return o.set("", chain, key) }
+func (o *Custom) Set(chain, key []byte) error { return o.replace("", chain, key) }
 
-// acmeMark is the first line of a file from [Custom.SetFromACME]. PEM parsers skip it.
-const acmeMark = "# issued by ACME\n"
+// The first line of the file records where the certificate came from. PEM parsers skip it.
+const (
+	acmeMark  = "# issued by ACME\n"
+	filesMark = "# from the configuration files\n"
+)
 
 // SetFromACME is like [Custom.Set], for a text with both chain and key.
-func (o *Custom) SetFromACME(text []byte) error { return o.set(acmeMark, text, text) }
+func (o *Custom) SetFromACME(text []byte) error { return o.replace(acmeMark, text, text) }
 
 // IsFromACME reports whether the certificate was obtained through ACME, rather than uploaded.
-func (o *Custom) IsFromACME() bool {
+func (o *Custom) IsFromACME() bool { return o.isMarked(acmeMark) }
+
+func (o *Custom) isMarked(mark string) bool {
 	text, err := os.ReadFile(o.file)
-	return err == nil && strings.HasPrefix(string(text), acmeMark)
+	return err == nil && strings.HasPrefix(string(text), mark)
 }
 
-func (o *Custom) set(mark string, chain, key []byte) error {
+// FollowFiles installs the chain and key that read returns, and removes their certificate once the chain is gone. If
+// they cannot be served, the current certificate stays.
+func (o *Custom) FollowFiles(read func() (chain, key []byte)) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	chain, key := read()
+	if len(chain) == 0 {
+		if o.isMarked(filesMark) {
+			return o.remove()
+		}
+		return nil
+	}
+	cert, err := o.parse(chain, key)
+	if err != nil {
+		return err
+	}
+	return o.install(filesMark, cert)
+}
+
+// Check returns the reason why [Custom.Set] would refuse a chain and key.
+func (o *Custom) Check(chain, key []byte) error {
+	_, err := o.parse(chain, key)
+	return err
+}
+
+// PEM returns the chain and the key of an uploaded or ordered certificate, or nil.
+func (o *Custom) PEM() (chain, key []byte) {
+	text, err := os.ReadFile(o.file)
+	block, chain := pem.Decode(text)
+	if err != nil || block == nil || strings.HasPrefix(string(text), filesMark) {
+		return nil, nil
+	}
+	return chain, pem.EncodeToMemory(block)
+}
+
+func (o *Custom) replace(mark string, chain, key []byte) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	cert, err := o.parse(chain, key)
+	if err == nil && o.DropFiles != nil {
+		err = o.DropFiles()
+	}
+	if err != nil {
+		return err
+	}
+	return o.install(mark, cert)
+}
+
+func (o *Custom) parse(chain, key []byte) (cert tls.Certificate, err error) {
 	if o.cluster == nil {
-		return errors.New("cannot read this node's cluster certificate: check the agent log")
+		return cert, errors.New("cannot read this node's cluster certificate: check the agent log")
 	}
 	if len(key) == 0 {
-		var err error
 		if key, err = os.ReadFile(o.file); err != nil {
-			return fmt.Errorf("%w: no private key is stored yet, so you must provide one", ErrMismatch)
+			return cert, fmt.Errorf("%w: no private key is stored yet, so you must provide one", ErrMismatch)
 		}
 	}
-	cert, err := tls.X509KeyPair(chain, key)
-	if err != nil {
-		return fmt.Errorf("%w: %w", ErrMismatch, err)
+	if cert, err = tls.X509KeyPair(chain, key); err != nil {
+		return cert, fmt.Errorf("%w: %w", ErrMismatch, err)
 	}
 	if !slices.ContainsFunc(cert.Leaf.DNSNames, func(name string) bool {
 		return o.cluster.VerifyHostname(name) != nil
 	}) {
-		return fmt.Errorf("%w: it covers only names that the cluster certificate already covers (%s), "+
+		return cert, fmt.Errorf("%w: it covers only names that the cluster certificate already covers (%s), "+
 			"so it would never be served: use a certificate with a domain name", ErrMismatch,
 			strings.Join(o.cluster.DNSNames, ", "))
 	}
+	return cert, nil
+}
+
+func (o *Custom) install(mark string, cert tls.Certificate) error {
 	text, err := encodeWithKey(cert)
 	if err != nil {
 		return err
@@ -115,6 +176,17 @@ func encodeWithKey(cert tls.Certificate) ([]byte, error) {
 
 // Remove deletes the custom certificate, so that all clients get the cluster's again.
 func (o *Custom) Remove() error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.DropFiles != nil {
+		if err := o.DropFiles(); err != nil {
+			return err
+		}
+	}
+	return o.remove()
+}
+
+func (o *Custom) remove() error {
 	if err := os.Remove(o.file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove this node's custom certificate: %w", err)
 	}

@@ -52,6 +52,20 @@ type Warner interface {
 	Warnings(path string) []string
 }
 
+// Provider is a [Changer] with files that can be read by name while the store has none at their path. They are not
+// listed, so that copies of the directory do not contain them.
+type Provider interface {
+	// Provided returns nil for any other path.
+	Provided(path string) []byte
+}
+
+func (t *tree) provided(path string) []byte {
+	if p, ok := t.Changer.(Provider); ok {
+		return p.Provided(path)
+	}
+	return nil
+}
+
 // Config configures the file system.
 type Config struct {
 	Node, Cluster string // names
@@ -98,6 +112,9 @@ func (t *tree) content(path string) (data []byte, revision int64, ok bool) {
 	}
 	if kv, ok := s.Get(model.ConfigPrefix + path); ok && !isLocal(path) && !t.isDeleting(kv) {
 		return kv.Value, kv.ModRevision, true
+	}
+	if data := t.provided(path); data != nil {
+		return data, 0, true
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -28,6 +28,7 @@ func (d *dir) Unlink(ctx context.Context, name string) syscall.Errno {
 		return errno
 	}
 	switch _, revision, ok := d.t.content(p); {
+	case revision == 0 && d.t.provided(p) != nil:
 	case ok && revision == 0:
 		d.t.abandon(p)
 		return 0

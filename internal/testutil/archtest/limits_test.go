@@ -113,6 +113,7 @@ func limitSources() [][2]string {
 		{"Tags", "{core/limits.MaxTags}, of {core/limits.MaxTagLength} characters each"},
 		{"Disks", "{scsi} SCSI, {virtio} VirtIO, {sata} SATA, {ide} IDE and {unused} unused"},
 		{"NICs", "{net}"},
+		{"Port forwards", "{agent/cluster/guestnet.maxForwards}"},
 		{"Guest agent: file read in one request", "{api/server/guest.maxAgentRead bytes}"},
 		{"Guest agent: file written in one request", "{api/server/guest.maxAgentWrite} characters"},
 		{"Guest agent: input of a program", "{api/server/guest.maxAgentInput} characters"},
@@ -122,10 +123,9 @@ func limitSources() [][2]string {
 		{"Comment of a user, group, pool or token", "{core/limits.MaxComment} characters"},
 		{"Authenticator apps of a user", "{core/access.maxApps}"},
 		{"Password set through the API", "{POST /access/users password} characters"},
-		{
-			"Secret that a command reads from standard input",
-			"{cli/command.maxSecret bytes}, or {cli/command.maxPassword bytes} for a fence device",
-		},
+		{"Password that is set through a guest agent", "{api/server/guest.maxAgentPassword} characters"},
+		{"Password of a fence device or new user on standard input", "{cli/command.maxPassword bytes}"},
+		{"Any other secret on standard input", "{cli/command.maxSecret bytes}, unless the API allows less"},
 		{"File of a guest or node", "{agent/cluster/state.MaxGuestBytes bytes}"},
 		{"Aliases, IP sets and security groups in one file", "{core/limits.MaxFirewallNames}"},
 		{

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/runtime/provision"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
+	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
@@ -49,6 +50,9 @@ type Deps struct {
 	CheckMigrationNetwork func(context.Context, pveconf.Datacenter) error
 	// Recoverable refuses a change after which HA could not recover a guest.
 	Recoverable *recoverable.Checker
+	// Certificate is this node's custom certificate, and NodeCertFile the file of the one from the cluster's CA.
+	Certificate  *certs.Custom
+	NodeCertFile string
 }
 
 // Service applies the changes that users write to the mounted configuration files (Proxmox VE's /etc/pve). It
@@ -119,6 +123,9 @@ func (c *Service) Delete(ctx context.Context, path string, ifRevision int64) (er
 			VMID: id, Kind: kindAt(path), Delete: true, Over: ifRevision,
 		})
 		return err
+	}
+	if _, stored := c.Cache.Snapshot().Get(model.ConfigPrefix + path); !stored && c.Provided(path) != nil {
+		return c.deleteProvided(path)
 	}
 	_, err = c.edit(ctx, path, ifRevision, func(old []byte) ([]byte, error) {
 		if old == nil {
@@ -248,6 +255,9 @@ func (c *Service) awaitCache(ctx context.Context, revision int64) {
 
 // afterEdit performs the same follow-up work as the API does after such a change.
 func (c *Service) afterEdit(ctx context.Context, key string, old, next []byte) {
+	if isCustomCertificate(strings.TrimPrefix(key, model.ConfigPrefix)) {
+		c.serveCertificate() // before the writer's close(2) returns
+	}
 	if key != state.HAResourcesKey {
 		return
 	}

@@ -48,7 +48,7 @@ func TestFileWriteReplacesConfigOfStoppedGuest(t *testing.T) {
 	before := n.Get(key)
 	for add, want := range map[string]string{
 		"memory: much\n":                 "line 6: memory: ",
-		"cores: 3\n":                     "line 6: cores: duplicate option, first set in line 3",
+		"cores: 3\ncores: 4\n":           "line 6: cores: duplicate option, first set in line 3",
 		"nonsense\n":                     `line 6: "nonsense": invalid configuration line`,
 		"virtio2: " + foreign + "\n":     "is in use as virtio0 of guest 101 on n1",
 		"virtio2: nas:100/none.raw\n":    "volume nas:100/none.raw cannot be used",

@@ -115,6 +115,10 @@ func (c *Service) ignoredSettings(file string, data []byte) (out []doctor.Issue)
 		add(doctor.SettingIgnored, text)
 	}
 	switch {
+	case isCustomCertificate(file):
+		if problem := c.certificateProblem(file); problem != "" {
+			add(doctor.SettingIgnored, problem)
+		}
 	case file == "user.cfg":
 		_, warnings := access.Parse(data)
 		for _, text := range warnings {
@@ -205,6 +209,17 @@ func unreadFileReason(file string) string {
 		return "Sauh has no custom CPU models; set the model and its flags in each guest's cpu option"
 	case file == "corosync.conf":
 		return "Sauh does not use Corosync; manage the members with 'sauh cluster'"
+	case file == rootCA, strings.HasPrefix(path.Base(file), "pve-ssl."):
+		return "Sauh issues the cluster's certificates itself; delete it, and put your own in local/" + customChain +
+			" and " + customKey
+	case file == "priv/authorized_keys", file == "priv/known_hosts":
+		return "SSH does not read it; edit the file of this name in /root/.ssh on each node"
+	case dir == "priv/storage":
+		return "Sauh does not read a storage's credentials from it; set them with 'sauh storage set'"
+	case dir == "priv/ceph":
+		return "copy the keyring to /etc/ceph/ceph.client.USERNAME.keyring on each node instead"
+	case file == "ha/crm_commands":
+		return "send commands to HA with 'sauh ha-manager crm-command'"
 	case !configName.MatchString(file), strings.HasPrefix(file, "priv/"):
 		return ""
 	case strings.HasPrefix(file, "sdn/"):

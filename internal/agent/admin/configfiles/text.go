@@ -37,6 +37,8 @@ func (c *Service) normalizer(file string) func([]byte) ([]byte, error) {
 	switch {
 	case isGuest, file == "datacenter.cfg", file == "vzdump.conf", isNodeConfig(file):
 		return textfile.Settings
+	case isCustomCertificate(file):
+		return textfile.Clean
 	case c.rule(file) == nil:
 		return nil
 	case key == cephadmin.ConfKey, path.Ext(file) == ".fw", file == "priv/shadow.cfg", file == "priv/token.cfg":

@@ -91,3 +91,14 @@ func TestRestoreWithoutSecretsLocksOutUsersWithASecondFactor(t *testing.T) {
 		}
 	}
 }
+
+func TestABackupWithoutSecretsLacksTheKeyOfANodesCertificate(t *testing.T) {
+	const files = model.ConfigPrefix + "nodes/n1/pveproxy-ssl"
+	d := withoutSecrets(clusterWith(t, map[string]string{files + ".pem": "chain", files + ".key": "key"}))
+	has := func(key string) bool {
+		return slices.ContainsFunc(d.KVs, func(kv store.KV) bool { return kv.Key == key })
+	}
+	if has(files+".key") || !has(files+".pem") {
+		t.Error("the backup has the key, or lacks the chain")
+	}
+}

@@ -81,7 +81,7 @@ func withoutSecrets(d dump.Dump) dump.Dump {
 	d.NoSecrets = true
 	factors, known := factorsWithoutSecrets(d)
 	d.KVs = slices.DeleteFunc(slices.Clone(d.KVs), func(kv store.KV) bool {
-		return kv.Key != state.CACertKey &&
+		return path.Ext(kv.Key) == ".key" && hasPrefix(kv.Key, model.ConfigPrefix) || kv.Key != state.CACertKey &&
 			hasPrefix(kv.Key, model.ConfigPrefix+"priv/", model.JoinPrefix, fencing.HeartbeatKey, snippets.Prefix)
 	})
 	for i, kv := range d.KVs {

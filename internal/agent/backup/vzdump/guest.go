@@ -77,6 +77,7 @@ func (r *run) backUpGuest(ctx context.Context, id model.VMID) {
 
 func (b *guestBackup) create(ctx context.Context) (backup.Result, error) {
 	// the steps below run without the lock, so that HA never waits for a script or for the reader of a stream
+	began := time.Now()
 	res, err := b.whileLocked(ctx)
 	if err == nil && b.location.Stream != nil {
 		timeoutCtx, cancel := context.WithTimeout(ctx, storage.StallTimeout)
@@ -88,6 +89,7 @@ func (b *guestBackup) create(ctx context.Context) (backup.Result, error) {
 	}
 	if b.storedName = res.Info.Name; b.location.Repository != nil {
 		b.target = b.volume(b.storedName)
+		b.info("transferred %s in %.0f seconds", vzdump.LogSize(res.Read), time.Since(began).Seconds()) // for Checkmk
 	} else {
 		b.info("archive file size: %s", vzdump.LogSize(res.Info.Size))
 	}

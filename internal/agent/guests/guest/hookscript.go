@@ -30,6 +30,7 @@ type HooksDeps struct {
 	Storages *storages.Service
 	Store    store.Store
 	Snippets *snippets.Service
+	Locks    *Locks
 	// Dir holds the copies of scripts from other nodes while they run.
 	Dir string
 	// CheckFile checks a script's file. Outside tests it is [Executable], which blocks while the script's storage
@@ -97,6 +98,7 @@ func (h *Hooks) Run(
 	}
 	if err == nil {
 		logf("%s: %s", phase, volume)
+		defer h.Locks.lend(id)()
 		// Let a shell exec the script. If the agent (the per-node daemon) did it, a hung storage would block the exec,
 		// and with it every other process start.
 		err = sys.Lines(ctx, func(line string) {

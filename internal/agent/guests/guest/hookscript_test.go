@@ -10,8 +10,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/guests/lifecycle"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -104,5 +106,33 @@ func TestHookscriptThatCannotRunReportsWhy(t *testing.T) {
 		if err := n.Start(100); err == nil || !strings.HasSuffix(err.Error(), ", pre-start: "+want) {
 			t.Errorf("%s: %v", volume, err)
 		}
+	}
+}
+
+// The test writes in the script's place, because it has no configuration mount.
+func TestTheFileCanBeWrittenWhileAHookscriptOfAStartRuns(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	script(n, "")
+	key := model.GuestConfigKey("n1", 100)
+	appendLine := func(line string) error {
+		_, err := n.Member.ConfigFiles.Put(t.Context(), strings.TrimPrefix(key, model.ConfigPrefix),
+			[]byte(n.Get(key)+line), configfs.Any)
+		return err
+	}
+	for i, holder := range []string{"start", "HA: start", guest.LockMigration + "n2", guest.LockBackup} {
+		unlock := testutil.Value(n.Member.Tasks.Locks.TryLock(100, holder))(t)
+		line, conf := fmt.Sprintf("cores: %d\n", i+2), testutil.Value(n.Member.Guests.Own(100))(t).Config
+		var during error
+		testutil.Must(t, n.Member.Hooks.Run(t.Context(), 100, conf, guest.PreStart, func(format string, args ...any) {
+			if strings.Contains(fmt.Sprintf(format, args...), "this is") {
+				during = appendLine(line)
+			}
+		}))
+		if want := strings.HasSuffix(holder, "start"); (during == nil) != want ||
+			strings.Contains(n.Get(key), line) != want {
+			t.Errorf("%s: %v, and the file has\n%s", holder, during, n.Get(key))
+		}
+		testutil.WantErrorWith(t, appendLine("onboot: 1\n"), model.ErrBusy, holder)
+		unlock()
 	}
 }

@@ -31,13 +31,14 @@ type Locks struct {
 	done   map[model.VMID]chan struct{} // closed on release; guarded by mu
 
 	interruptible map[model.VMID]*interruptible // guarded by mu
+	scripts       map[model.VMID]*script        // guarded by mu
 }
 
 // NewLocks returns a new [Locks].
 func NewLocks(d LocksDeps) *Locks {
 	return &Locks{
 		LocksDeps: d, held: map[model.VMID]string{}, clones: map[model.VMID]int{}, done: map[model.VMID]chan struct{}{},
-		interruptible: map[model.VMID]*interruptible{},
+		interruptible: map[model.VMID]*interruptible{}, scripts: map[model.VMID]*script{},
 	}
 }
 
@@ -77,16 +78,7 @@ func (l *Locks) TryLock(id model.VMID, what string) (unlock func(), err error) {
 	for end := time.Now().Add(shortLockWait); ; time.Sleep(shortLockWait / 200) {
 		unlock, by := l.acquire(id, what)
 		if unlock != nil {
-			if l.Before != nil && what != LockReplication {
-				l.Before(id)
-			}
-			if l.Prepare != nil {
-				if err := l.Prepare(id, what); err != nil {
-					unlock()
-					return nil, err
-				}
-			}
-			return unlock, nil
+			return l.prepare(id, what, unlock)
 		}
 		if !slices.Contains([]string{
 			LockReplication, LockDeviceSync, LockUnprotect, LockCleanup, LockConfig, LockResize,
@@ -94,6 +86,20 @@ func (l *Locks) TryLock(id model.VMID, what string) (unlock func(), err error) {
 			return nil, &api.GuestBusyError{VMID: id, GuestOperation: *by}
 		}
 	}
+}
+
+// prepare readies a locked guest for an operation. If that fails, it unlocks.
+func (l *Locks) prepare(id model.VMID, what string, unlock func()) (func(), error) {
+	if l.Before != nil && what != LockReplication {
+		l.Before(id)
+	}
+	if l.Prepare != nil {
+		if err := l.Prepare(id, what); err != nil {
+			unlock()
+			return nil, err
+		}
+	}
+	return unlock, nil
 }
 
 // acquire takes the lock, or returns nil and its current holder.
@@ -137,6 +143,9 @@ func (l *Locks) Operation(id model.VMID) *api.GuestOperation {
 
 func (l *Locks) operationLocked(id model.VMID) *api.GuestOperation {
 	what, ok := l.held[id]
+	if s := l.scripts[id]; !ok && s != nil && s.writing != nil { // the write has outlasted the operation
+		return &api.GuestOperation{What: LockConfig, Done: s.writing}
+	}
 	if !ok {
 		return nil
 	}

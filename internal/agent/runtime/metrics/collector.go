@@ -1,7 +1,9 @@
 package metrics
 
 import (
+	"cmp"
 	"context"
+	"crypto/x509"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -47,21 +49,30 @@ type sample struct {
 	gauges map[string]float64
 	// counters are cumulative: bytes and CPU seconds.
 	counters map[string]float64
+	// current holds gauges that are not part of the history, also of a stopped guest.
+	current map[string]float64
 }
 
 // Deps are the dependencies of [Collector].
 type Deps struct {
-	Log        *slog.Logger
-	Version    string
-	Paths      nodeconfig.Paths
-	Files      state.Guests
-	Processes  *guest.Table
-	Storages   *storages.Service
-	Quorate    func() bool
-	History    *history.DB
-	BackupJobs func() ([]api.BackupJob, error)
-	Heartbeats func() *heartbeat.Service // returns nil while they are not running
-	HAStatus   func(context.Context) (api.HAStatus, error)
+	Log          *slog.Logger
+	Version      string
+	Paths        nodeconfig.Paths
+	Files        state.Guests
+	Processes    *guest.Table
+	Storages     *storages.Service
+	Quorate      func() bool
+	History      *history.DB
+	BackupJobs   func() ([]api.BackupJob, error)
+	Heartbeats   func() *heartbeat.Service // returns nil while they are not running
+	HAStatus     func(context.Context) (api.HAStatus, error)
+	Traffic      func() (map[string]network.Bytes, error)
+	Online       func(node string) bool
+	Replications func(context.Context) ([]api.Replication, string, error)
+	// Certificates returns those that this node serves, by their label.
+	Certificates func() map[string]*x509.Certificate
+	// Sources returns the components that take long to ask.
+	Sources func() Sources
 }
 
 // Collector samples and stores the resource usage of this node, its guests and its storages. It implements
@@ -71,15 +82,19 @@ type Collector struct {
 
 	rates map[string]*rrd.Rates // by history name; used only by Run
 	ha    haCache
+	// scraped tells Run that Prometheus reads this node.
+	scraped chan struct{}
 
-	mu    sync.Mutex
-	last  []sample          // guarded by mu
-	space []api.StorageInfo // latest storage usage; guarded by mu
+	mu     sync.Mutex
+	last   []sample          // guarded by mu
+	space  []api.StorageInfo // latest storage usage; guarded by mu
+	recent [][]record        // the samples of the last half hour, oldest first; guarded by mu
+	survey survey            // guarded by mu
 }
 
 // New returns a new [Collector]. It starts nothing.
 func New(d Deps) *Collector {
-	return &Collector{Deps: d}
+	return &Collector{Deps: d, scraped: make(chan struct{}, 1)}
 }
 
 // Run measures until ctx is done.
@@ -92,6 +107,7 @@ func (m *Collector) Run(ctx context.Context) {
 			wait.Sleep(ctx, storageInterval)
 		}
 	})
+	wg.Go(func() { m.runSurveys(ctx) })
 	defer wg.Wait()
 	for ctx.Err() == nil {
 		m.sampleAll(ctx, time.Now(), sys.BootTime())
@@ -146,15 +162,18 @@ func storageHistory(storage string) string { return "storage/" + storage }
 
 // sampleAll takes one sample of everything. uptime is the time on the boot clock, which is monotonic.
 func (m *Collector) sampleAll(ctx context.Context, now time.Time, uptime time.Duration) {
-	nics, err := network.AllTraffic()
+	nics, err := m.Traffic()
 	if err != nil {
 		m.Log.Debug("cannot read network traffic counters", "err", err)
 	}
 	all := append([]sample{measureNode(nics)}, m.guests(ctx, nics)...)
 	all = append(all, m.storageSamples()...)
 	rates := map[string]*rrd.Rates{}
-	for _, x := range all {
+	all[0].current["uptime"] = uptime.Truncate(time.Second).Seconds()
+	records := make([]record, len(all))
+	for i, x := range all {
 		if !x.up {
+			records[i] = m.recordOf(now, x, x.gauges)
 			continue
 		}
 		r := m.rates[x.name]
@@ -162,11 +181,13 @@ func (m *Collector) sampleAll(ctx context.Context, now time.Time, uptime time.Du
 			r = &rrd.Rates{}
 		}
 		rates[x.name] = r
-		m.History.Add(now, x.name, x.values(r, uptime))
+		values := x.values(r, uptime)
+		records[i] = m.recordOf(now, x, values)
+		m.History.Add(now, x.name, values)
 	}
 	m.rates = rates
 	m.mu.Lock()
-	m.last = all
+	m.last, m.recent = all, append(slices.Delete(m.recent, 0, max(0, len(m.recent)-recentSamples+1)), records)
 	m.mu.Unlock()
 }
 
@@ -186,7 +207,7 @@ func (x sample) values(r *rrd.Rates, uptime time.Duration) map[string]float64 {
 func measureNode(nics map[string]network.Bytes) sample {
 	x := sample{
 		name: nodeHistory, up: true, gauges: map[string]float64{"maxcpu": float64(runtime.NumCPU())},
-		counters: map[string]float64{},
+		counters: map[string]float64{}, current: map[string]float64{},
 	}
 	if t, err := hostinfo.ReadTicks(); err == nil {
 		x.counters["cpu"], x.counters["iowait"] = float64(t.Busy)/100, float64(t.Waiting)/100
@@ -201,7 +222,10 @@ func measureNode(nics map[string]network.Bytes) sample {
 		x.gauges["roottotal"], x.gauges["rootused"] = float64(root.Total), float64(root.Total-root.Free)
 	}
 	if text, err := os.ReadFile("/proc/loadavg"); err == nil {
-		x.gauge("loadavg", string(text), "")
+		var one, five, fifteen float64
+		if _, err := fmt.Sscan(string(text), &one, &five, &fifteen); err == nil {
+			x.gauges["loadavg"], x.current["load5"], x.current["load15"] = one, five, fifteen
+		}
 	}
 	for _, what := range []string{"cpu", "io", "memory"} {
 		text, err := os.ReadFile(filepath.Join("/proc/pressure", what))
@@ -247,12 +271,25 @@ func (m *Collector) guests(ctx context.Context, nics map[string]network.Bytes) [
 	var wg sync.WaitGroup
 	for i, f := range files {
 		out[i] = sample{name: GuestHistory(f.ID), labels: []string{f.ID.String(), f.Config.Name()}, kind: f.Kind()}
+		out[i].current = configured(f)
 		if p := m.Processes.Get(f.ID); p != nil {
 			wg.Go(func() { m.measureGuest(ctx, &out[i], f, p, nics) })
 		}
 	}
 	wg.Wait()
 	return out
+}
+
+// configured returns the figures of a guest that does not run.
+func configured(f state.Guest) map[string]float64 {
+	cpus := cmp.Or(f.Config.VCPUs(), f.Config.Cores()*f.Config.Sockets())
+	if f.Kind() == model.CT {
+		cpus = cmp.Or(f.Config.Container().Cores, runtime.NumCPU())
+	}
+	return map[string]float64{
+		"uptime": 0, "maxcpu": float64(cpus), "maxmem": float64(f.Config.MemoryMiB() << 20),
+		"maxdisk": float64(guest.BootDiskSize(f.Config)),
+	}
 }
 
 func (m *Collector) measureGuest(
@@ -267,6 +304,7 @@ func (m *Collector) measureGuest(
 		x.counters["cpu"] = used.Seconds()
 	}
 	info, r := p.Info(), meter.Measure(ctx)
+	x.current["uptime"] = time.Since(cmp.Or(info.Booted, info.Started)).Truncate(time.Second).Seconds()
 	x.up, x.gauges = true, map[string]float64{
 		"maxcpu": float64(r.CPUs), "maxmem": float64(info.MemoryMiB << 20),
 		"maxdisk": float64(guest.BootDiskSize(f.Config)),

@@ -18,3 +18,5 @@ func (m *Collector) SampleAll(ctx context.Context, now time.Time, uptime time.Du
 }
 
 const NodeHistory = nodeHistory
+
+func (m *Collector) TakeSurvey(ctx context.Context) { m.takeSurvey(ctx) }

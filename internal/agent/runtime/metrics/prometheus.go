@@ -74,14 +74,11 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 		[]string{m.Version})
 	send("sauh_cluster_quorate", "Whether this node has quorum, which is required for changes.", prometheus.GaugeValue,
 		boolValue[m.Quorate()], nil, nil)
-	jobs, _ := m.BackupJobs() // `sauh doctor` reports a file that cannot be read
-	for _, j := range jobs {
-		if j.Enabled {
-			send("sauh_backup_job_last_success_timestamp_seconds",
-				"Start of the job's latest run without a failure; 0 if none.",
-				prometheus.GaugeValue, float64(j.LastSuccess), []string{"id"}, []string{strings.ToValidUTF8(j.ID, "?")})
-		}
-	}
+	m.collectMembers(out)
+	m.collectBackupJobs(out)
+	m.collectCertificates(out)
+	m.collectSurvey(out)
+	m.collectScheduledReplicas(out)
 	m.collectReplicas(out)
 	m.collectHA(out)
 	m.collectHeartbeats(out)

@@ -4,16 +4,17 @@ import (
 	"bytes"
 	"slices"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// placeAppended interprets the lines that a script has appended to a container's file as settings of the container:
+// placeAppended interprets the lines that a script has appended to a guest's file, stored at key, as its settings:
 // they move out of a snapshot or pending section at the file's end, and replace an earlier value of their option.
 // Any other change, and lines that are not valid, are returned as they are.
-func placeAppended(old, next []byte) []byte {
+func placeAppended(key string, old, next []byte) []byte {
 	text, appended := bytes.CutPrefix(next, old)
-	conf, err1 := pveconf.ParseContainer(old)
-	added, err2 := pveconf.ParseContainer(text)
+	conf, err1 := pveconf.ParseAt(key, old)
+	added, err2 := pveconf.ParseAt(key, text)
 	if !appended || !bytes.HasSuffix(old, []byte("\n")) || err1 != nil || err2 != nil || len(added.Sections()) > 0 {
 		return next
 	}
@@ -33,7 +34,7 @@ func placeAppended(old, next []byte) []byte {
 			return next
 		}
 	}
-	if addRawKeys(conf, added.Container().Raw) != nil {
+	if conf.Kind() == model.CT && addRawKeys(conf, added.Container().Raw) != nil {
 		return next
 	}
 	return conf.Bytes()

@@ -134,7 +134,7 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 		return 0, model.Errorf(model.ErrExists, "guest %s is on node %s; its configuration file is %s",
 			id, f.Node, f.Kind().ConfigPath(f.Node, id))
 	}
-	unlock, err := x.Tasks.Locks.TryLock(id, "configuration file update")
+	unlock, err := x.Tasks.Locks.TryLockForFile(id)
 	if err != nil {
 		return 0, err
 	}
@@ -146,9 +146,7 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 	if err != nil || old.ModRevision == 0 || r.Over != configfs.Any && r.Over != old.ModRevision {
 		return 0, state.WriteError(what, cmp.Or(err, store.ErrConflict))
 	}
-	if model.KindOfKey(old.Key) == model.CT {
-		r.Data = placeAppended(old.Value, r.Data)
-	}
+	r.Data = placeAppended(old.Key, old.Value, r.Data)
 	j, err := w.checkFile(ctx, id, old, r.Data)
 	if err != nil {
 		return 0, err

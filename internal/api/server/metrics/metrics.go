@@ -13,12 +13,16 @@ import (
 // Handler serves Prometheus metrics and the history of nodes, guests and storages.
 type Handler struct {
 	measurements api.Measurements
+	cluster      api.Cluster
+	members      *rest.Members
 	checkOwner   rest.OwnerCheck
 }
 
 // New returns a handler that uses the given dependencies.
-func New(measurements api.Measurements, checkOwner rest.OwnerCheck) *Handler {
-	return &Handler{measurements: measurements, checkOwner: checkOwner}
+func New(
+	measurements api.Measurements, cluster api.Cluster, members *rest.Members, checkOwner rest.OwnerCheck,
+) *Handler {
+	return &Handler{measurements: measurements, cluster: cluster, members: members, checkOwner: checkOwner}
 }
 
 // Routes returns the routes that h serves.
@@ -40,6 +44,11 @@ func (h *Handler) Routes() []rest.Route {
 	}
 	return []rest.Route{
 		metrics,
+		rest.Handle("GET "+exportPath, h.export, rest.Flag("history"), rest.Flag("local-only"), rest.Text("node-list"),
+			rest.Count("start-time")),
+		rest.OnNode("GET /nodes/{node}/netstat", func(context.Context, *rest.Call) (any, error) {
+			return rest.OrEmpty(h.measurements.GuestTraffic())
+		}),
 		history("", func(_ context.Context, _ *rest.Call, f rrd.Frame, useMax bool) ([]rrd.Row, error) {
 			return h.measurements.NodeHistory(f, useMax), nil
 		}, "decade", "minute"),

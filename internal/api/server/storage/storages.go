@@ -72,6 +72,15 @@ func (h *Storages) Routes() []rest.Route {
 		}),
 		rest.OnNode(content("GET"), h.content, rest.Text("content"), rest.VMID()),
 		rest.OnNode(content("GET")+"/{volume...}", h.volume),
+		rest.OnNode("GET /sauh/nodes/{node}/storage/{storage}/path", func(
+			_ context.Context, c *rest.Call,
+		) (any, error) {
+			id, err := volumeID(c)
+			if err != nil {
+				return nil, err
+			}
+			return h.storages.PlannedPath(id)
+		}, rest.Required(rest.Text("volume"))),
 		rest.OnNode("GET /sauh/nodes/{node}/storage/{storage}/users", h.fileUsers, rest.Required(rest.Text("volume"))),
 		rest.WithTimeout(allocateTimeout, rest.OnNode(content("POST"), h.allocate, rest.NoSchema(rest.Text("filename")),
 			rest.Required(rest.Text("size")), rest.Required(rest.VMID()), rest.OneOf("format", "raw", "qcow2"))),
