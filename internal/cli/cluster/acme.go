@@ -122,6 +122,14 @@ func acmeAccountRemove(env *command.Env) *cobra.Command {
 	}
 }
 
+func providerList() string {
+	var list strings.Builder
+	for _, p := range acmeconf.Providers() {
+		fmt.Fprintf(&list, "\n  %-14s %s", p.ID, p.Name)
+	}
+	return list.String()
+}
+
 // acmePluginEdit returns the command add or set.
 func acmePluginEdit(env *command.Env, verb string) *cobra.Command {
 	cmd := &cobra.Command{
@@ -130,11 +138,13 @@ func acmePluginEdit(env *command.Env, verb string) *cobra.Command {
 
 nsupdate sends RFC 2136 updates. It needs NSUPDATE_SERVER and NSUPDATE_TSIG=ALGORITHM:NAME:SECRET.
 hook runs the program in HOOK with the arguments present or cleanup, the record's name and its value.
-The other lines are its environment.`,
+The other lines are its environment.
+
+The other APIs are DNS providers, with the settings of Proxmox VE's plugins:` + providerList(),
 		Example: "  sauh acme plugin " + verb + " dns --api nsupdate --data dns.txt", Args: command.Args("ID"),
 	}
 	f := cmd.Flags()
-	f.String("api", "", "nsupdate or hook")
+	f.String("api", "", "nsupdate, hook, or a provider such as cf")
 	f.String("validation-delay", "", "seconds to wait for the name servers (default: 30)")
 	data := f.String("data", "", "file with the plugin's settings, or - for standard input")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

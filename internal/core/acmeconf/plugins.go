@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// The APIs of a plugin of the type dns.
+// The APIs of a plugin of the type dns, besides those of [Providers].
 const (
 	// NSUpdate sends RFC 2136 updates. Its name and settings are those of Proxmox VE.
 	NSUpdate = "nsupdate"
@@ -46,9 +46,9 @@ func ParsePlugin(s pveconf.Section) (Plugin, error) {
 	if s.Type != "dns" {
 		return p, model.Invalidf("type", "use the type dns, or standalone without api and data")
 	}
-	if p.API != NSUpdate && p.API != Hook {
-		return p, model.Invalidf("api",
-			"unsupported DNS API %q; use nsupdate for RFC 2136, or hook with a program that calls your provider", p.API)
+	provider, isProvider := providerOf(p.API)
+	if p.API != NSUpdate && p.API != Hook && !isProvider {
+		return p, unsupportedAPI(p.API)
 	}
 	seconds, err := strconv.Atoi(cmp.Or(get("validation-delay"), "30"))
 	if err != nil || seconds < 0 || seconds > 172800 {
@@ -57,6 +57,9 @@ func ParsePlugin(s pveconf.Section) (Plugin, error) {
 	p.Delay = time.Duration(seconds) * time.Second
 	if p.Data, err = parseData(get("data")); err != nil {
 		return p, err
+	}
+	if isProvider {
+		return p, provider.check(p.Data)
 	}
 	if p.API == Hook && !path.IsAbs(p.Data["HOOK"]) {
 		return p, model.Invalidf("data", "add a line HOOK=/path/of/the/program")
@@ -146,15 +149,20 @@ func ParseTSIG(text string) (TSIG, error) {
 	return TSIG{}, model.Invalidf("data", "invalid TSIG key; use hmac-sha256:NAME:SECRET, or a file from tsig-keygen")
 }
 
-// Ignored lists the plugins that cannot be used.
+// Ignored lists the plugins that cannot be used, or that have settings without effect.
 func Ignored(text []byte) (out []pveconf.Loss) {
 	f, err := pveconf.ParseSections(text)
 	if err != nil {
 		return []pveconf.Loss{{What: "the file", Why: "it has a syntax error"}}
 	}
 	for _, s := range f.Sections {
-		if _, err := ParsePlugin(s); err != nil {
+		p, err := ParsePlugin(s)
+		if err != nil {
 			out = append(out, pveconf.Loss{What: s.Type + " " + s.ID, Why: err.Error()})
+		} else if provider, ok := providerOf(p.API); ok && provider.unread(p.Data) > 0 {
+			out = append(out, pveconf.Loss{
+				What: "a setting of dns " + s.ID, Why: "Sauh reads only " + strings.Join(provider.Keys(), ", "),
+			})
 		}
 	}
 	return out

@@ -54,6 +54,7 @@ func newFixture(t *testing.T, requireEAB bool) *fixture {
 			s.posted = append(s.posted, n)
 			return nil
 		},
+		NameServers: []string{fmt.Sprint("127.0.0.1:", s.dnsPort)},
 		HTTPAddress: fmt.Sprint("127.0.0.1:", httpPort),
 	})
 	m.Backend.ACME = s.service
@@ -143,7 +144,7 @@ func TestDNSChallengeUsesNSUpdate(t *testing.T) {
 	s := newFixture(t, false)
 	const order = "sauh node certificate order n1 --force --plugin dns --domain "
 	s.run(`
-! sauh acme plugin add dns --api cf --data ` + s.file("CF_Token=x") + ` => use nsupdate for RFC 2136, or hook
+! sauh acme plugin add dns --api azure --data ` + s.file("CF_Token=x") + ` => use nsupdate for RFC 2136, or hook
 ! sauh acme plugin add dns --api nsupdate --data ` + s.file("hush") + ` => line 1 is not of the form NAME=VALUE\n\z
 ! sauh acme plugin add dns --api nsupdate --data ` + s.nsupdate("") + ` => add either NSUPDATE_TSIG
 ! sauh acme plugin add dns --api nsupdate --data ` + s.nsupdate("NSUPDATE_TSIG=md5:acme:hush") + ` => invalid TSIG key

@@ -143,17 +143,22 @@ func (s *Service) present(
 	ctx context.Context, t *task.Task, o order, d acmeconf.Domain, token string,
 ) (withdraw func(), err error) {
 	p := o.plugins[d.Plugin]
-	if p.API == "" {
-		response, err := o.client.HTTP01ChallengeResponse(token)
-		if err != nil {
-			return nil, err
-		}
-		return answerHTTP(ctx, s.d.HTTPAddress, o.client.HTTP01ChallengePath(token), response)
+	keyAuth, err := o.client.HTTP01ChallengeResponse(token)
+	if err != nil {
+		return nil, err
 	}
-	name := "_acme-challenge." + cmp.Or(d.Alias, d.Name) + "."
+	if p.API == "" {
+		return answerHTTP(ctx, s.d.HTTPAddress, o.client.HTTP01ChallengePath(token), keyAuth)
+	}
+	domain := cmp.Or(d.Alias, d.Name)
+	name := "_acme-challenge." + domain + "."
 	value, err := o.client.DNS01ChallengeRecord(token)
+	var change txtRecord = func(ctx context.Context, add bool) error { return changeTXT(ctx, p, add, name, value) }
+	if err == nil && p.API != acmeconf.NSUpdate && p.API != acmeconf.Hook {
+		change, err = s.providerRecord(p, s.httpClient(), domain, token, keyAuth)
+	}
 	if err == nil {
-		err = changeTXT(ctx, p, true, name, value)
+		err = change(ctx, true)
 	}
 	if err != nil {
 		return nil, err
@@ -164,7 +169,7 @@ func (s *Service) present(
 		// Remove the record even after a cancellation, but with a short timeout: a stopping agent waits for its tasks.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 		defer cancel()
-		if err := changeTXT(ctx, p, false, name, value); err != nil {
+		if err := change(ctx, false); err != nil {
 			t.Logf("WARN: the TXT record %s was not removed: %v", name, err)
 		}
 	}, nil

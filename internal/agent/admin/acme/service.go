@@ -43,6 +43,8 @@ type Deps struct {
 	// CABundle is the file of the system's certificate authorities. It is read for each request, so that a private one
 	// can be added without a restart.
 	CABundle string
+	// NameServers are asked for the zone in which a DNS provider gets a record. nil means those of the node.
+	NameServers []string
 }
 
 // Service implements api.ACME.
@@ -68,8 +70,8 @@ const (
 	maxRetries = 8
 )
 
-// client returns a client without an account.
-func (s *Service) client(directory string) *acme.Client {
+// httpClient returns a client for certificate authorities and DNS providers.
+func (s *Service) httpClient() *http.Client {
 	roots, err := x509.SystemCertPool()
 	if err != nil {
 		roots = x509.NewCertPool()
@@ -77,11 +79,15 @@ func (s *Service) client(directory string) *acme.Client {
 	bundle, _ := os.ReadFile(s.d.CABundle) // may be missing: other distributions keep the bundle elsewhere
 	roots.AppendCertsFromPEM(bundle)
 	proxy, _ := state.DatacenterIn(s.d.Cache.Snapshot()).HTTPProxy() // doctor reports an invalid one
+	return &http.Client{Timeout: requestTimeout, Transport: &http.Transport{
+		TLSClientConfig: &tls.Config{RootCAs: roots}, Proxy: http.ProxyURL(proxy), DisableKeepAlives: true,
+	}}
+}
+
+// client returns a client without an account.
+func (s *Service) client(directory string) *acme.Client {
 	return &acme.Client{
-		DirectoryURL: directory, UserAgent: "sauh",
-		HTTPClient: &http.Client{Timeout: requestTimeout, Transport: &http.Transport{
-			TLSClientConfig: &tls.Config{RootCAs: roots}, Proxy: http.ProxyURL(proxy), DisableKeepAlives: true,
-		}},
+		DirectoryURL: directory, UserAgent: "sauh", HTTPClient: s.httpClient(),
 		RetryBackoff: func(n int, _ *http.Request, r *http.Response) time.Duration {
 			// Do not retry after a rate limit, which lasts for hours.
 			if n > maxRetries || r != nil && r.StatusCode == http.StatusTooManyRequests {

@@ -111,13 +111,21 @@ func (h *Handler) pluginRoutes() []rest.Route {
 		return rest.Object{"fields": o}
 	}
 	return []rest.Route{
-		rest.Handle("GET"+root+"/challenge-schema", constant([]rest.Object{
-			{
-				"id": acmeconf.NSUpdate, "name": "nsupdate (RFC 2136)", "type": "dns",
-				"schema": fields(acmeconf.NSUpdateKeys()...),
-			},
-			{"id": acmeconf.Hook, "name": "Hook program", "type": "dns", "schema": fields("HOOK")},
-		})),
+		rest.Handle("GET"+root+"/challenge-schema", func(context.Context, *rest.Call) (any, error) {
+			apis := []rest.Object{
+				{
+					"id": acmeconf.NSUpdate, "name": "nsupdate (RFC 2136)", "type": "dns",
+					"schema": fields(acmeconf.NSUpdateKeys()...),
+				},
+				{"id": acmeconf.Hook, "name": "Hook program", "type": "dns", "schema": fields("HOOK")},
+			}
+			for _, p := range acmeconf.Providers() {
+				apis = append(apis, rest.Object{
+					"id": p.ID, "name": p.Name, "type": "dns", "schema": fields(p.Keys()...),
+				})
+			}
+			return apis, nil
+		}),
 		rest.Handle("GET"+all, func(_ context.Context, c *rest.Call) (any, error) {
 			list, err := h.acme.ACMEPlugins()
 			other := func(p api.ACMEPlugin) bool { return c.Args.Has("type") && p.Type != c.Args["type"] }
