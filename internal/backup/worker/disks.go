@@ -8,6 +8,7 @@ import (
 	"io"
 	"iter"
 	"net"
+	"slices"
 	"sync"
 	"syscall"
 
@@ -191,32 +192,28 @@ func (s memoryImage) Data() iter.Seq2[backup.Extent, error] {
 
 func (s memoryImage) Changes() iter.Seq2[backup.Extent, error] { return s.Data() }
 
-// flushEvery bounds the data that a restore leaves in the page cache, and so the time that its last flush takes.
-const flushEvery = 128 << 20
-
 // volume is an open backup.Volume.
 type volume struct {
-	image     *nbd.Image
-	device    string
-	limiter   *limiter
-	unflushed int
-	stop      func() bool
+	image   *nbd.Writer
+	device  string
+	limiter *limiter
+	stop    func() bool
 }
 
 func openVolume(ctx context.Context, device string, v backup.Volume, f *limiter) (*volume, error) {
-	i, err := nbd.OpenImage(ctx, v.Path, v.Format)
+	i, err := nbd.OpenWriter(ctx, v.Path, v.Format)
 	if err != nil {
 		return nil, fmt.Errorf("open the new volume of %s: %w", device, err)
 	}
 	return &volume{image: i, device: device, limiter: f, stop: context.AfterFunc(ctx, i.Abort)}, nil
 }
 
+// WriteAt only queues the data. If it cannot be written, a later call or close fails.
 func (v *volume) WriteAt(p []byte, offset int64) (n int, err error) {
 	if offset < 0 || int64(len(p)) > v.image.Size()-offset {
 		return 0, fmt.Errorf("the backup of %s is larger than its new volume of %d bytes", v.device, v.image.Size())
 	}
-	for n < len(p) {
-		part := p[n:min(len(p), n+nbd.MaxRequest)]
+	for part := range slices.Chunk(p, nbd.MaxRequest) {
 		if err := v.image.Write(part, offset+int64(n)); err != nil {
 			return n, v.explain(err)
 		}
@@ -225,13 +222,10 @@ func (v *volume) WriteAt(p []byte, offset int64) (n int, err error) {
 			return n, err
 		}
 	}
-	if v.unflushed += n; v.unflushed >= flushEvery {
-		v.unflushed = 0
-		return n, v.explain(v.image.Flush())
-	}
 	return n, nil
 }
 
+// close returns when all data is durable.
 func (v *volume) close() error {
 	defer v.stop()
 	return v.explain(v.image.Close())

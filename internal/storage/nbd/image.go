@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"os/exec"
 	"strings"
@@ -25,12 +26,12 @@ type Image struct {
 // OpenImage opens an image file or a block device for writing. It needs no check of QEMU's version, because the only
 // client sends one request at a time.
 func OpenImage(ctx context.Context, path, format string) (*Image, error) {
-	return runServer(ctx, path, format, "--discard=unmap", Allocation)
+	return runServer(ctx, path, format, "--discard=unmap")
 }
 
 // ReadImage opens an image for reading, and for asking about its [Allocation].
 func ReadImage(ctx context.Context, path, format string) (*Image, error) {
-	return runServer(ctx, path, format, "--read-only", Allocation)
+	return runServer(ctx, path, format, "--read-only")
 }
 
 // ReadUnlocked is ReadImage without QEMU's image lock, so other processes can still open the image for writing.
@@ -45,9 +46,25 @@ func ReadUnlocked(ctx context.Context, path, format string) (*Image, error) {
 	return ReadImage(ctx, path, format)
 }
 
-func runServer(ctx context.Context, path, format, mode string, contexts ...string) (*Image, error) {
+func runServer(ctx context.Context, path, format, mode string) (*Image, error) {
+	var i Image
+	var err error
+	i.wait, err = startServer(ctx, path, format, mode, func(conn *net.UnixConn) (err error) {
+		i.Conn, err = Open(ctx, conn, "", Allocation)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &i, nil
+}
+
+// startServer starts qemu-nbd and calls open, which must close the connection if it fails. wait waits for its exit.
+func startServer(
+	ctx context.Context, path, format, mode string, open func(*net.UnixConn) error,
+) (wait func() error, err error) {
 	defer sys.HoldZvols(ctx, path)()
-	socket, conn, err := Pair(ctx)
+	socket, conns, err := Listen(ctx, "", 1)
 	if err != nil {
 		return nil, err
 	}
@@ -63,7 +80,7 @@ func runServer(ctx context.Context, path, format, mode string, contexts ...strin
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	if err := cmd.Start(); err != nil {
-		conn.Close()
+		conns[0].Close()
 		return nil, fmt.Errorf("run qemu-nbd: %w", err)
 	}
 	socket.Close() // otherwise the exit of qemu-nbd goes unnoticed
@@ -73,11 +90,10 @@ func runServer(ctx context.Context, path, format, mode string, contexts ...strin
 		}
 		return err
 	}
-	c, err := Open(ctx, conn, "", contexts...)
-	if err != nil {
+	if err := open(conns[0]); err != nil {
 		return nil, explain(errors.Join(err, cmd.Wait()))
 	}
-	return &Image{c, func() error { return explain(cmd.Wait()) }}, nil
+	return func() error { return explain(cmd.Wait()) }, nil
 }
 
 // Apply writes a part of a stream of changes. A nil content is zeroes.

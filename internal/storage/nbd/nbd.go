@@ -1,8 +1,8 @@
 // Package nbd is an NBD client: it reads and writes images that QEMU serves, and queries which ranges are allocated or
 // dirty. [Relay] forwards a VM's writes to a synchronous replica.
 //
-// It uses the newstyle handshake and structured replies (the protocol's doc/proto.md), which every QEMU supports. Only
-// [OpenImage] starts a server. Start reading with [Open].
+// It uses the newstyle handshake and structured replies (the protocol's doc/proto.md), which every QEMU supports. An
+// [Image] and a [Writer] start their own server. Start reading with [Open].
 package nbd
 
 import (

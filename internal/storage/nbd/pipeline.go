@@ -61,17 +61,22 @@ func DialPipeline(ctx context.Context, path, export string) (*Pipeline, error) {
 	if err != nil {
 		return nil, err
 	}
-	raw, err := conns[0].SyscallConn()
+	return openPipeline(ctx, conns[0], export)
+}
+
+// openPipeline takes ownership of conn.
+func openPipeline(ctx context.Context, conn *net.UnixConn, export string) (*Pipeline, error) {
+	raw, err := conn.SyscallConn()
 	if err != nil {
-		return nil, errors.Join(err, conns[0].Close())
+		return nil, errors.Join(err, conn.Close())
 	}
 	quick := sys.QuickIO{RawConn: raw}
-	c := &Conn{conn: conns[0], r: bufio.NewReaderSize(quick, 32<<10), simple: true}
+	c := &Conn{conn: conn, r: bufio.NewReaderSize(quick, 32<<10), simple: true}
 	if err := c.open(ctx, export, nil); err != nil {
 		return nil, err
 	}
 	p := &Pipeline{
-		conn: conns[0], quick: quick, size: c.size, calls: map[uint64]*call{},
+		conn: conn, quick: quick, size: c.size, calls: map[uint64]*call{},
 		queued: make(chan struct{}, 1), done: make(chan struct{}),
 	}
 	go p.run(c.r)
