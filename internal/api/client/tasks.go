@@ -68,10 +68,10 @@ type TaskError struct {
 
 func (e *TaskError) Error() string { return e.Task.ExitStatus }
 
-// pollInterval grows with the task's age. Many tasks finish within a second and should be noticed promptly; the cap
-// keeps a migration's progress current.
+// pollInterval grows with the task's age. A stop or a snapshot takes milliseconds, and the wait adds about a tenth to
+// it. The cap keeps a migration's progress current.
 func pollInterval(running time.Duration) time.Duration {
-	return min(20*time.Millisecond+running/10, 200*time.Millisecond)
+	return min(2*time.Millisecond+running/10, 200*time.Millisecond)
 }
 
 // unreachableTimeout is how long WaitTask tolerates an unreachable node: the time of two etcd leader elections.
