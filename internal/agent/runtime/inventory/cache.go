@@ -161,6 +161,8 @@ func (f *nodeFiles) read(files []state.Guest, was *nodeFiles) {
 		if same && was.revisions[i] == file.Revision {
 			row = was.rows[i]
 		} else {
+			// The cached configuration would keep the disks that rowOf parses, and so double in size.
+			file.Config = file.Config.Clone()
 			row = rowOf(file)
 		}
 		f.rows, f.revisions = append(f.rows, row), append(f.revisions, file.Revision)
