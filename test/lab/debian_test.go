@@ -27,7 +27,7 @@ type debian struct {
 
 // The test builds, boots, migrates and clones a real operating system. That takes minutes, so it has its own build tag.
 func TestDebianCloudInitMigrationAndClone(t *testing.T) {
-	disk, err := osimage.Debian(t.Context(), osimage.Options{})
+	disk, err := osimage.Debian(t.Context(), osimage.Options{Include: []string{osimage.GuestAgent}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,8 +3,11 @@
 package labtest
 
 import (
+	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -61,4 +64,63 @@ func TestDebianIsLaunchedAsAVMAndAsAContainer(t *testing.T) {
 	r.Eventually("the container is recovered", waitTimeout, func() error { _, err := mail.Run("true"); return err })
 	logIn(l.Launch(other, "sauh launch "+launchTemplate+" late"), "late")
 	logIn(l.Launch(other, "sauh launch "+cloudImage+" shop --password"), "shop")
+}
+
+// downloadAgent makes an APT repository of the guest agent and its dependencies in the directory $1.
+const downloadAgent = `cd "$1"
+apt-get download -qq -o APT::Sandbox::User=root $(apt-cache depends --recurse --important qemu-guest-agent | grep '^[a-z]')
+for deb in *.deb; do
+	dpkg-deb --field $deb
+	printf 'Filename: ./%s\nSize: %s\nSHA256: %s\n\n' $deb $(wc -c <$deb) $(sha256sum <$deb | cut -c-64)
+done >Packages`
+
+// The image is as bare as the publisher's, and the network is that of a new installation: a bridge with somebody else's
+// DHCP server. That server names no router, so the VM has no reason to talk to its node.
+func TestAnImageWithoutAGuestAgentIsLaunchedOnABridge(t *testing.T) {
+	disk := testutil.Value(osimage.Debian(t.Context(), osimage.Options{Release: "13"}))(t)
+	r := open(t)
+	r.Must("n1", "storage set nas --content images,import")
+	mirror := filepath.Join(r.NAS(), "import")
+	testutil.Must(t, os.MkdirAll(mirror, 0o755))
+	if out, err := exec.Command("sh", "-ec", downloadAgent, "sh", mirror).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	testutil.Must(t, image.Copy(filepath.Join(r.NAS(), "import", "debian.qcow2"), disk))
+	r.Shell("n2", "busybox httpd -p 8080 -h /srv/nas/import </dev/null >/dev/null 2>&1; dnsmasq --port=0 "+
+		"--interface=vmbr0 --dhcp-range=10.10.1.150,10.10.1.160 --dhcp-option=option:router --no-ping --leasefile-ro "+
+		"--pid-file= --user=root")
+
+	web := launcher{r: r, home: "/nonexistent"}.Launch("n1", "sauh launch nas:import/debian.qcow2 web --node n1")
+	inside := func(command string) string {
+		t.Helper()
+		t.Logf("%s: %s", clock(), command)
+		out, err := web.Run(command)
+		if err != nil {
+			t.Fatalf("%s: %v\n%s", command, err, out)
+		}
+		return out
+	}
+	if name := inside("test ! -e /usr/sbin/qemu-ga && hostname"); name != "web" {
+		t.Errorf("the guest at %s is %q", web.host, name)
+	}
+
+	// Without a mirror, the installation of the guest agent fails, but cloud-init does not.
+	var result string
+	r.Eventually("cloud-init is done", launchTimeout, func() (err error) {
+		result, err = web.Run("until cat /run/cloud-init/result.json 2>/dev/null; do sleep 1; done")
+		return err
+	})
+	log := inside("sudo cat /var/log/cloud-init-output.log")
+	script := regexp.MustCompile(`or run (\S+) again`).FindStringSubmatch(log)
+	if !strings.Contains(result, `"errors": []`) || script == nil {
+		t.Fatalf("cloud-init ends with %s after\n%s", result, log)
+	}
+	t.Log(inside(`sudo sh -ec 'rm -f /etc/apt/sources.list.d/*
+		echo deb [trusted=yes] http://10.10.1.2:8080 ./ >/etc/apt/sources.list; ` + script[1] + "'"))
+	r.Eventually("the guest agent responds", waitTimeout, func() error {
+		if out := r.Sauh("n1", "vm agent "+web.id+" ping"); out.code != 0 {
+			return errors.New(out.err)
+		}
+		return nil
+	})
 }

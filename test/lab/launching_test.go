@@ -3,7 +3,7 @@
 package labtest
 
 import (
-	"bytes"
+	"cmp"
 	"crypto/ed25519"
 	"errors"
 	"fmt"
@@ -61,7 +61,9 @@ type launchedGuest struct {
 }
 
 var (
-	launchResult   = regexp.MustCompile(`(?s)is guest (\d+) on node (\S+)\n.*log in with: ssh -p (\d+) (\S+)@(\S+)\n$`)
+	launchResult = regexp.MustCompile(
+		`(?s)is guest (\d+) on node (\S+)\n.*log in with: ssh (?:-p (\d+) )?(\S+)@(\S+)\n$`,
+	)
 	launchPassword = regexp.MustCompile(`\(shown only now\): (\S+)`)
 )
 
@@ -71,14 +73,13 @@ func (l launcher) Launch(node, line string) launchedGuest {
 	t.Helper()
 	cmd := l.r.Exec(l.r.ctx(launchTimeout), node, strings.Fields(line)...)
 	cmd.Env = append(os.Environ(), "HOME=/nonexistent", "SSH_AUTH_SOCK=", "SUDO_USER=ann", "SUDO_HOME="+l.home)
-	var steps bytes.Buffer
-	cmd.Stderr = &steps
+	cmd.Stderr = t.Output()
 	out, err := cmd.Output()
 	m := launchResult.FindStringSubmatch(string(out))
 	if err != nil || m == nil {
-		t.Fatalf("%s: %v\n%s%s", line, err, &steps, out)
+		t.Fatalf("%s: %v\n%s", line, err, out)
 	}
-	g := launchedGuest{launcher: l, id: m[1], node: m[2], port: m[3], user: m[4], host: m[5]}
+	g := launchedGuest{launcher: l, id: m[1], node: m[2], port: cmp.Or(m[3], "22"), user: m[4], host: m[5]}
 	if m := launchPassword.FindStringSubmatch(string(out)); m != nil {
 		g.password = m[1]
 	}

@@ -46,6 +46,8 @@ func imageDebian(env *command.Env) *cobra.Command {
 						osimage.TemplateExtension)
 				}
 				build, export = osimage.DebianTemplate, osimage.CopyTemplate
+			} else {
+				o.Include = append(o.Include, osimage.GuestAgent)
 			}
 			start := env.Now()
 			path, err := build(cmd.Context(), o)

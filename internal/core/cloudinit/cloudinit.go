@@ -8,7 +8,9 @@ package cloudinit
 import (
 	"cmp"
 	"crypto/sha1" //nolint:gosec // Proxmox VE derives the instance-id with SHA-1; it is not used for security
+	_ "embed"     // the vendor data
 	"encoding/hex"
+	"encoding/json"
 	"slices"
 	"strings"
 
@@ -118,15 +120,31 @@ func (g Guest) Files(custom Custom) (label string, files []iso9660.File, err err
 			{Path: "openstack/latest/user_data", Data: user},
 			{Path: "openstack/content/0000", Data: network},
 			{Path: "openstack/latest/meta_data.json", Data: meta},
-			{Path: "openstack/latest/vendor_data.json", Data: custom.Vendor},
+			{Path: "openstack/latest/vendor_data.json", Data: orGenerated(custom.Vendor, g.vendorData)},
 		}, nil
 	}
 	return "cidata", []iso9660.File{
 		{Path: "user-data", Data: user},
 		{Path: "network-config", Data: network},
 		{Path: "meta-data", Data: meta},
-		{Path: "vendor-data", Data: custom.Vendor},
+		{Path: "vendor-data", Data: orGenerated(custom.Vendor, g.vendorData)},
 	}, nil
+}
+
+//go:embed install-agent.sh
+var installAgent string
+
+// vendorData installs the guest agent, which Debian's and Ubuntu's cloud images lack. Proxmox VE's is empty. It does
+// not count for the instance ID, so a guest that cloud-init has already set up ignores it.
+func (g Guest) vendorData() string {
+	switch {
+	case !g.conf.Agent() || g.conf.Windows():
+		return ""
+	case g.Format() == ConfigDrive:
+		text, _ := json.Marshal(installAgent) // a string always marshals
+		return string(text)
+	}
+	return installAgent
 }
 
 func orGenerated(custom []byte, generate func() string) []byte {

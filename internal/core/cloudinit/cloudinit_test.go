@@ -2,6 +2,7 @@ package cloudinit_test
 
 import (
 	"crypto/sha1" //nolint:gosec // the instance ID
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -127,5 +128,30 @@ func TestPrivateResolverDoesNotChangeInstanceID(t *testing.T) {
 	own := guest(t, conf+"nameserver: 192.0.2.53\n")
 	if got := own.WithResolver("10.50.0.53", "net.internal").Network(); got != own.Network() {
 		t.Errorf("a guest with its own server gets\n%s", got)
+	}
+}
+
+func TestVendorDataInstallsTheGuestAgentAndKeepsTheInstanceID(t *testing.T) {
+	drive := func(conf string, custom []byte) (meta, vendor string) {
+		_, files, err := guest(t, conf).Files(cloudinit.Custom{Vendor: custom})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(files[2].Data), string(files[3].Data)
+	}
+	before, none := drive("agent: 0\n", nil)
+	after, script := drive("agent: 1\n", nil)
+	if before != after || none != "" || !strings.HasPrefix(script, "#!/bin/sh\n") {
+		t.Errorf("the agent changes the metadata from %q to %q, the vendor data from %q to %q",
+			before, after, none, script)
+	}
+	_, quoted := drive("agent: 1\ncitype: configdrive2\n", nil)
+	var decoded string
+	if err := json.Unmarshal([]byte(quoted), &decoded); err != nil || decoded != script {
+		t.Errorf("vendor_data.json is %q: %v", quoted, err)
+	}
+	_, windows := drive("agent: 1\nostype: win11\n", nil)
+	if _, custom := drive("agent: 1\n", []byte{}); windows != "" || custom != "" {
+		t.Errorf("Windows gets %q, and an empty snippet gives %q", windows, custom)
 	}
 }

@@ -61,12 +61,16 @@ type Options struct {
 	Fresh bool
 }
 
-// debianPackages returns the packages for a VM that is reachable by SSH, serial console and guest agent.
+// GuestAgent is the package of QEMU's guest agent, for Options.Include.
+const GuestAgent = "qemu-guest-agent"
+
+// debianPackages returns the packages for a VM that is reachable by SSH and serial console. Like Debian's own cloud
+// image, for which it stands in the lab and in tests, it has no guest agent.
 func debianPackages() []string {
 	return []string{
 		"linux-image-cloud-amd64", "initramfs-tools", "grub2-common", "grub-pc-bin", "grub-efi-amd64-bin",
 		"systemd-sysv", "systemd-resolved",
-		"systemd-timesyncd", "dbus", "udev", "cloud-init", "cloud-guest-utils", "qemu-guest-agent", "openssh-server",
+		"systemd-timesyncd", "dbus", "udev", "cloud-init", "cloud-guest-utils", "openssh-server",
 		"sudo", "ca-certificates",
 		"iproute2", "iputils-ping", "netbase", "less", "nano", "e2fsprogs",
 	}

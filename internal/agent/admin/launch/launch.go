@@ -32,6 +32,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/ct/rootfs"
+	"sauh.dev/sauh/internal/host/snoop"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -97,6 +98,7 @@ func (s *Service) Launch(ctx context.Context, l api.Launch) (upid string, err er
 	}
 	return s.Tasks.List.Start(ctx, "launch", l.Guest.VMID.String(), func(ctx context.Context, t *task.Task) error {
 		j.task = t
+		defer j.closeTap()
 		err := j.create(ctx)
 		l.Done()
 		if err == nil && l.Guest.Start {
@@ -118,6 +120,8 @@ type job struct {
 	// replicated is set for an HA-managed guest on a local storage, and replication is its job once that exists.
 	replicated  bool
 	replication pveconf.Replication
+	// tap listens on the first NIC of a running VM until its address is known. It can be nil.
+	tap *snoop.Listener
 }
 
 func (j *job) step(format string, args ...any) { j.task.Logf(api.LaunchStepPrefix+format, args...) }
@@ -159,6 +163,7 @@ func (j *job) create(ctx context.Context) (err error) {
 	j.step("creating %s %s on node %s and storage %s%s", j.kind.Noun(), j.id, j.Node, j.Storage, how)
 	undo, err := j.Provisioner.Build(ctx, b, j.task)
 	if err == nil {
+		j.openTap() // the VM can get its lease while the following steps wait
 		if err = j.addHAResource(ctx); err != nil {
 			err = errors.Join(err, undo(ctx))
 		}

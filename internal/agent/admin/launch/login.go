@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"strconv"
 	"strings"
 	"time"
 
@@ -17,7 +18,9 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/snoop"
 	"sauh.dev/sauh/internal/host/wait"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 const (
@@ -124,6 +127,7 @@ func (j *job) awaitAddress(ctx context.Context) (address netip.Addr, leased bool
 	if j.kind == model.CT {
 		limit = containerAddressWait
 	}
+	defer j.closeTap()
 	announced := false
 	err = j.pollUntil(ctx, min(limit, j.Wait), func(ctx context.Context) bool {
 		lease := j.leaseOf(nic)
@@ -160,8 +164,41 @@ func (j *job) leaseOf(nic pveconf.Net) netip.Addr {
 	return netip.Addr{}
 }
 
-// discoverAddress asks the guest, and then the node's neighbor table, for the address of a NIC.
+// openTap listens on the tap of a VM's first NIC, if there is one.
+func (j *job) openTap() {
+	f, err := j.Files.Owner(j.id)
+	if err != nil || j.tap != nil || j.kind != model.VM || len(f.Config.Nets()) == 0 {
+		return
+	}
+	nic := f.Config.Nets()[0]
+	index, _ := strconv.Atoi(strings.TrimPrefix(nic.Key, "net")) // the key is valid
+	j.tap, _ = snoop.Open(qemu.TapName(j.id, index), nic.MAC)    // a stopped VM has no tap
+}
+
+func (j *job) closeTap() {
+	if j.tap != nil {
+		j.tap.Close()
+		j.tap = nil
+	}
+}
+
+// snoopAddress returns the address that a VM has used on its tap. Most cloud images have no guest agent to ask.
+func (j *job) snoopAddress() netip.Addr {
+	if j.openTap(); j.tap == nil {
+		return netip.Addr{}
+	}
+	address, err := j.tap.Address()
+	if err != nil { // a restarted VM has a new tap
+		j.closeTap()
+	}
+	return address
+}
+
+// discoverAddress looks for the address of the first NIC on its tap, in the guest, and in the node's neighbor table.
 func (j *job) discoverAddress(ctx context.Context, mac string) netip.Addr {
+	if address := j.snoopAddress(); address.IsValid() {
+		return address
+	}
 	var texts []string
 	if p := j.Processes.Get(j.id); p != nil {
 		if a, ok := p.As[guest.Addresser](); ok {

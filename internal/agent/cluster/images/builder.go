@@ -18,6 +18,7 @@ func BuildDebian(ctx context.Context, kind string, o osimage.Options) (string, e
 	if kind == catalog.CT {
 		return osimage.DebianTemplate(ctx, o)
 	}
+	o.Include = append(o.Include, osimage.GuestAgent)
 	return osimage.Debian(ctx, o)
 }
 
