@@ -48,7 +48,7 @@ func FromConfig(ctx context.Context, id model.VMID, g *pveconf.Guest, runDir, ac
 	s.adoptProxmoxUSB()
 	for _, step := range []func() error{
 		func() error { return s.setVCPUs(g) },
-		func() error { s.setHotplug(g); return s.setMemory(g) },
+		func() error { s.setHotplug(g, r.Host()); return s.setMemory(g) },
 		func() error { return s.setMachine(g) },
 		func() error { return s.addDisks(ctx, g, r) },
 		func() error { return s.addNICs(g, r) },

@@ -32,7 +32,7 @@ const (
 
 // setHotplug enables CPU and memory hotplug according to the hotplug option. It must run after setVCPUs and before
 // setMemory.
-func (s *Spec) setHotplug(g *pveconf.Guest) {
+func (s *Spec) setHotplug(g *pveconf.Guest, h Host) {
 	features := g.Hotplug()
 	s.PluggedCPUs = slices.Contains(features, "cpu") && s.Sockets*s.Cores > 1 && !s.NoACPI
 	if slices.Contains(features, "memory") {
@@ -40,6 +40,7 @@ func (s *Spec) setHotplug(g *pveconf.Guest) {
 			s.addNote("hotplug: memory hotplug is disabled for this guest: %s", why)
 		} else {
 			s.MaxMemoryMiB = maxMemoryMiB(g.CPU())
+			s.fitAddressSpace(g.MemoryMiB(), h.AddressBits)
 		}
 	}
 	if s.HasCPUOrMemoryHotplug() {
@@ -48,16 +49,33 @@ func (s *Spec) setHotplug(g *pveconf.Guest) {
 	}
 }
 
-// maxMemoryMiB returns the maximum memory for a CPU. As in Proxmox VE, half of the address space is reserved for
-// devices.
+// fitAddressSpace lowers the maximum memory to what the host's CPU can address, as Proxmox VE does. The 64-bit PCI
+// window lies above that maximum, and QEMU does not check it against the host.
+func (s *Spec) fitAddressSpace(memoryMiB int64, hostBits int) {
+	if s.Accel != KVM || hostBits == 0 {
+		return
+	}
+	if limit := memoryWithin(hostBits); memoryMiB <= limit {
+		s.MaxMemoryMiB = min(s.MaxMemoryMiB, limit)
+	} else {
+		s.addNote("hotplug: this node's CPU has only %d address bits; if devices fail in the guest, remove memory "+
+			"from hotplug", hostBits)
+	}
+}
+
+// memoryWithin returns the maximum memory in MiB for an address width. As in Proxmox VE, the width is rounded down to
+// an even number, and half of the space is reserved for devices.
+func memoryWithin(bits int) int64 { return min(int64(1)<<max(bits&^1-21, 0), 4<<20) }
+
+// maxMemoryMiB returns the maximum memory for a guest's CPU.
 func maxMemoryMiB(c pveconf.CPU) int64 {
 	bits := addressBits
 	if n, err := strconv.Atoi(c.PhysBits); err == nil {
-		bits = n &^ 1
+		bits = n
 	} else if c.PhysBits != "" || c.Type == "host" || c.Type == "max" { // the host's width, which varies between nodes
 		bits = narrowBits
 	}
-	return min(int64(1)<<(bits-21), 4<<20)
+	return memoryWithin(bits)
 }
 
 // memoryHotplugBlocker returns why g cannot use memory hotplug, or "" if it can.

@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os/exec"
+	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/cpu"
@@ -16,24 +18,58 @@ import (
 
 // cpuModelQuery makes a QEMU without a machine report the features of the CPU model max and exit.
 const cpuModelQuery = `{"execute":"qmp_capabilities"}
-{"execute":"query-cpu-model-expansion","arguments":{"type":"full","model":{"name":"max"}}}
+{"execute":"query-cpu-model-expansion","arguments":{"type":"static","model":{"name":"max"}}}
 {"execute":"quit"}
 `
 
-// OfferedFeatures returns the subset of [cpu.Features] that guests can use on this node with an accelerator. It runs
-// QEMU for 0.2 s.
-func OfferedFeatures(ctx context.Context, accel string) ([]string, error) {
+// HostCPU is the CPU that a guest with the model host or max gets on a node. The zero value means that it is unknown.
+type HostCPU struct {
+	Vendor string `json:"vendor"`
+	// Features are all that QEMU has a name for, in sorted order.
+	Features []string `json:"features"`
+}
+
+// Compared returns the subset of [cpu.Features] that c has, or nil if c is unknown.
+func (c HostCPU) Compared() []string {
+	if c.Features == nil {
+		return nil
+	}
+	return slices.DeleteFunc(cpu.Features(), func(f string) bool { return !slices.Contains(c.Features, f) })
+}
+
+// CheckMoveTo returns an error if a guest that has run with the -cpu value arg on c would lose something on target.
+// QEMU itself enforces the features of all models but host and max, which are simply those of each node.
+func (c HostCPU) CheckMoveTo(target HostCPU, arg string) error {
+	flags := strings.Split(arg, ",")
+	if flags[0] != "host" && flags[0] != "max" || c.Features == nil || target.Features == nil {
+		return nil
+	}
+	if c.Vendor != target.Vendor {
+		return fmt.Errorf("the guest has cpu: %s from the vendor %s, and the target's CPUs are from %s",
+			flags[0], c.Vendor, target.Vendor)
+	}
+	lacks := slices.DeleteFunc(cpu.Lacking(c.Features, target.Features), func(f string) bool {
+		return slices.Contains(flags, "-"+f) || strings.HasPrefix(f, "vmx-") && slices.Contains(flags, "-vmx")
+	})
+	if len(lacks) > 0 {
+		return fmt.Errorf("the guest has cpu: %s, and the target's CPUs lack %s", flags[0], strings.Join(lacks, ", "))
+	}
+	return nil
+}
+
+// ProbeCPU returns what this node offers with an accelerator. It runs QEMU for 0.2 s.
+func ProbeCPU(ctx context.Context, accel string) (HostCPU, error) {
 	cmd := exec.CommandContext(ctx, Binary, "-machine", "none", "-nodefaults", "-no-user-config", "-display", "none",
 		"-accel", accel, "-qmp", "stdio")
 	cmd.Stdin = strings.NewReader(cpuModelQuery)
 	out, err := cmd.Output()
 	if err != nil {
-		return nil, fmt.Errorf("query QEMU for CPU features: %w", err)
+		return HostCPU{}, fmt.Errorf("query QEMU for CPU features: %w", err)
 	}
 	return parseFeatures(out)
 }
 
-func parseFeatures(out []byte) ([]string, error) {
+func parseFeatures(out []byte) (c HostCPU, err error) {
 	for d := json.NewDecoder(bytes.NewReader(out)); ; {
 		var m struct {
 			Return struct {
@@ -43,12 +79,16 @@ func parseFeatures(out []byte) ([]string, error) {
 			} `json:"return"`
 		}
 		if err := d.Decode(&m); errors.Is(err, io.EOF) {
-			return nil, model.Errorf(model.ErrUnavailable, "QEMU did not report its CPU features")
+			return c, model.Errorf(model.ErrUnavailable, "QEMU did not report its CPU features")
 		} else if err != nil {
-			return nil, fmt.Errorf("parse QEMU CPU features: %w", err)
+			return c, fmt.Errorf("parse QEMU CPU features: %w", err)
 		}
-		if m.Return.Model.Props != nil {
-			return filterFeatures(func(f string) (any, error) { return m.Return.Model.Props[f], nil })
+		if props := m.Return.Model.Props; props != nil {
+			c.Vendor, _ = props["vendor"].(string)
+			c.Features = slices.DeleteFunc(slices.Sorted(maps.Keys(props)), func(f string) bool {
+				return props[f] != true
+			})
+			return c, nil
 		}
 	}
 }

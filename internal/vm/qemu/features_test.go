@@ -1,12 +1,16 @@
 package qemu
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/core/cpu"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestBaselineCPUHasFeaturesOfAllNodes(t *testing.T) {
@@ -27,7 +31,7 @@ func TestFeaturesAreParsedFromQEMUOutput(t *testing.T) {
 {"return": {}}
 {"return": {"model": {"name": "max", "props": {"aes": true, "avx512f": false, "level": 13, "popcnt": true, "svm": true}}}}
 {"return": {}}`))
-	if diff := cmp.Diff([]string{"popcnt", "aes"}, got); err != nil || diff != "" {
+	if diff := cmp.Diff([]string{"popcnt", "aes"}, got.Compared()); err != nil || diff != "" {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
 	}
 	if _, err := parseFeatures([]byte(`{"return": {}}`)); err == nil {
@@ -71,10 +75,11 @@ func TestCPUFeaturesUseQEMUNames(t *testing.T) {
 
 func TestGuestReportsCPUFeaturesAndDirtyRate(t *testing.T) {
 	b := newTestbed(t)
-	offers, err := OfferedFeatures(t.Context(), TCG)
-	if err != nil {
-		t.Fatal(err)
+	host, err := ProbeCPU(t.Context(), TCG)
+	if err != nil || host.Vendor == "" || len(cpu.Lacking([]string{"la57", "pku", "svm"}, host.Features)) > 0 {
+		t.Fatal(host, err)
 	}
+	offers := host.Compared()
 	want := cpu.Of(cpu.Floor)
 	s := b.spec(model.VMID(100))
 	s.CPU = cpu.Model(want)
@@ -89,5 +94,58 @@ func TestGuestReportsCPUFeaturesAndDirtyRate(t *testing.T) {
 	}
 	if rate, err := p.DirtyRate(t.Context()); err != nil || rate != 0 {
 		t.Errorf("a guest that never ran dirties %d MiB a second, %v", rate, err)
+	}
+}
+
+func TestTheHostModelMovesOnlyToACPUWithAllItsFeatures(t *testing.T) {
+	intel := func(features string) HostCPU { return HostCPU{"GenuineIntel", strings.Fields(features)} }
+	newer, older := intel("aes amx-tile vmx vmx-ept"), intel("aes vmx vmx-ept")
+	for _, c := range []struct {
+		from, to  HostCPU
+		arg, want string
+	}{
+		{newer, older, "host,enforce", "lack amx-tile"},
+		{newer, older, "max", "lack amx-tile"},
+		{older, HostCPU{"AuthenticAMD", older.Features}, "host", "are from AuthenticAMD"},
+		{older, intel("aes"), "host", "lack vmx, vmx-ept"},
+		{older, intel("aes"), "host,-vmx", "<nil>"},
+		{older, newer, "host", "<nil>"},
+		{newer, older, "Icelake-Server,enforce", "<nil>"},
+		{HostCPU{}, older, "host", "<nil>"},
+		{newer, HostCPU{}, "host", "<nil>"},
+	} {
+		if got := fmt.Sprint(c.from.CheckMoveTo(c.to, c.arg)); !strings.HasSuffix(got, c.want) {
+			t.Errorf("%+v: got %s", c, got)
+		}
+	}
+}
+
+type narrowNode struct {
+	node1
+	bits int
+}
+
+func (n narrowNode) Host() Host { return Host{AddressBits: n.bits} }
+
+func TestHotpluggedMemoryFitsTheHostsAddressSpace(t *testing.T) {
+	for _, c := range []struct {
+		accel, conf string
+		bits        int
+		wantGiB     int64
+	}{
+		{KVM, "memory: 2048", 39, 128},
+		{KVM, "memory: 2048", 46, 512},
+		{KVM, "memory: 2048", 0, 512},
+		{TCG, "memory: 2048", 39, 512},
+		{KVM, "memory: 246784", 39, 512},
+	} {
+		g := testutil.Value(pveconf.ParseGuest([]byte("numa: 1\nhotplug: memory\n" + c.conf + "\n")))(t)
+		s, err := FromConfig(t.Context(), 100, g, "/run", c.accel, narrowNode{bits: c.bits})
+		if err != nil || s.MaxMemoryMiB>>10 != c.wantGiB {
+			t.Errorf("%+v: got %d GiB, %v", c, s.MaxMemoryMiB>>10, err)
+		}
+	}
+	if bits := ProbeHost().AddressBits; bits < 36 || bits > 64 {
+		t.Errorf("this machine has %d address bits", bits)
 	}
 }

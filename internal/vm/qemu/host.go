@@ -33,6 +33,10 @@ type Host struct {
 	IOURing bool
 	// Nested is the CPU's virtualization flag, "vmx" or "svm", or "" if it has none.
 	Nested string
+	// AddressBits is the width of the CPU's physical addresses, or 0 if it is unknown.
+	AddressBits int
+	// CPU is the result of [ProbeCPU] for the node's accelerator. [ProbeHost] leaves it unknown.
+	CPU HostCPU
 	// VhostRegions is the result of [VhostRegions].
 	VhostRegions int
 	// OlderPeers means that a node to which guests can migrate still runs the previous release.
@@ -64,6 +68,9 @@ func ProbeHost() Host {
 	if err != nil {
 		return h
 	}
+	_, sizes, _ := strings.Cut(string(info), "\naddress sizes\t: ")
+	sizes, _, _ = strings.Cut(sizes, " bits physical")
+	h.AddressBits, _ = strconv.Atoi(sizes) // 0 if the line is missing
 	_, flags, _ := strings.Cut(string(info), "\nflags")
 	flags, _, _ = strings.Cut(flags, "\n")
 	for f := range strings.FieldsSeq(flags) {

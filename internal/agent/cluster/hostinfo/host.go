@@ -53,11 +53,11 @@ func (h *Host) ProbeAccel(ctx context.Context, cache string, log *slog.Logger) {
 	} else {
 		log.Warn("guests are emulated on this node", "accel", accel.Name, "reason", accel.Reason)
 	}
-	features, err := qemu.OfferedFeatures(ctx, accel.Name)
+	capabilities.CPU, err = qemu.ProbeCPU(ctx, accel.Name)
 	if err != nil {
 		log.Warn("guests with cpu: sauh are limited to "+cpu.Floor, "err", err)
 	}
-	h.SetProbed(accel, capabilities, features)
+	h.SetProbed(accel, capabilities, capabilities.CPU.Compared())
 }
 
 // SetUndecided records why the accelerator probe has no result yet.
@@ -140,6 +140,16 @@ func (h *Host) CPUFeatures(accel string) []string {
 		return nil
 	}
 	return h.features
+}
+
+// CPU returns what a guest with the model host gets under accel, or the zero value if that is unknown.
+func (h *Host) CPU(accel string) qemu.HostCPU {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if accel != h.accel.Name {
+		return qemu.HostCPU{}
+	}
+	return h.capabilities.CPU
 }
 
 // QEMUVersion returns QEMU's version, or "" if it is not installed. It is available before the probe has finished.

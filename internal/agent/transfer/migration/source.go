@@ -595,6 +595,8 @@ type CheckRequest struct {
 	// InUse is how much memory and swap space the guest's process uses on the source, in bytes, or 0 if that is
 	// unknown. Huge pages do not count.
 	InUse int64 `json:"in_use,omitempty"`
+	// HostCPU is the source's CPU, for a VM that runs or is hibernated.
+	HostCPU qemu.HostCPU `json:"host_cpu,omitzero"`
 	// Clone means that the guest is yet to be created, and will have other volumes than those in Config.
 	Clone bool `json:"clone,omitempty"`
 	// Start means that the guest will be stopped here and started on the target. Handover means that HA does so by
@@ -640,7 +642,10 @@ func (d *Source) checkRequest(ctx context.Context, f state.Guest, p *qemuvm.VM) 
 		if merr == nil && serr == nil { // otherwise the target counts the guest's whole memory
 			r.InUse = resident + swapped
 		}
+		r.HostCPU = d.Host.CPU(s.Accel)
 		r.CPU, err = p.CPUFeatures(ctx)
+	} else if f.Config != nil && f.Config.Suspended() != nil {
+		r.HostCPU = d.Host.CPU(qemu.KVM)
 	}
 	return r, err
 }

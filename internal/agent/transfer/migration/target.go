@@ -356,7 +356,7 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 		}
 		spec, err := a.Runtime.Spec(ctx, r.VMID, qemuvm.Startable(confWithout(conf, r.Disks)), set)
 		if err == nil && hibernated != nil {
-			err = a.checkHibernated(ctx, peer, *hibernated, spec, set)
+			err = a.checkHibernated(ctx, peer, r.HostCPU, *hibernated, spec, set)
 		}
 		if err != nil {
 			return refuse("%v", err)
@@ -383,6 +383,9 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 				"which every node supports, or migrate it offline", strings.Join(lacks, ", "))
 		}
 	}
+	if err := r.HostCPU.CheckMoveTo(a.Host.CPU(spec.Accel), spec.CPU); err != nil {
+		return refuse("%v; stop and start the guest with cpu: sauh, or migrate it offline", err)
+	}
 	releaseMemory, err := a.Memory.Admit(r.VMID, spec.MemoryMiB)
 	if err != nil {
 		return refuse("%v", err)
@@ -396,13 +399,17 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 
 // checkHibernated returns an error if a guest that was hibernated on peer could not resume here.
 func (a *Target) checkHibernated(
-	ctx context.Context, peer string, m pveconf.SavedMemory, spec qemu.Spec, set storages.Set,
+	ctx context.Context, peer string, source qemu.HostCPU, m pveconf.SavedMemory, spec qemu.Spec, set storages.Set,
 ) error {
 	roster := state.Roster{Cache: a.Cache}
 	if _, err := spec.ForSavedState(ctx, m.Machine, m.CPU, qemuvm.Resolver{
 		Set: set, Info: a.Host, Roster: roster,
 	}); err != nil {
 		return err
+	}
+	if err := source.CheckMoveTo(a.Host.CPU(spec.Accel), m.CPU); err != nil {
+		return fmt.Errorf("%w; it is hibernated, so resume it on its current node and shut it down before migrating",
+			err)
 	}
 	if typ, _, _ := strings.Cut(m.CPU, ","); typ != "host" { // host needs KVM, and has the features of the node
 		return nil

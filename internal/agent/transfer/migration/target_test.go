@@ -189,6 +189,19 @@ func TestTargetNamesMissingCPUFeatures(t *testing.T) {
 	}
 }
 
+func TestTargetComparesTheWholeCPUOfAGuestThatHasTheHosts(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	n.SetEpoch(1)
+	runs := agenttest.RunningSpec()
+	runs.CPU = "max"
+	n.Agent.Host.SetProbed(qemu.Accel{Name: runs.Accel}, qemu.Host{CPU: qemu.HostCPU{Features: []string{"aes"}}}, nil)
+	r := migration.CheckRequest{VMID: 100, Running: true, Machine: state.MustJSON(runs)}
+	testutil.Value(n.Member.MigrationTarget.Check(t.Context(), "n2", r))(t)
+	r.HostCPU.Features = []string{"aes", "amx-tile"}
+	_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", r)
+	testutil.WantErrorWith(t, err, model.ErrUnavailable, "CPUs lack amx-tile")
+}
+
 func TestHibernatedGuestMigratesOnlyWhereItCanResume(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
