@@ -52,13 +52,13 @@ type Service struct {
 	d Deps
 	// ordering is a semaphore that serializes orders, because they share the HTTP port.
 	ordering chan struct{}
-	// reported has the time of the last notification, by certificate. Only RenewDue uses it.
-	reported map[string]time.Time
+	// renewals has the state of each certificate's renewal. Only RenewDue uses it.
+	renewals map[string]*renewal
 }
 
 // New returns a [Service]. It starts nothing.
 func New(d Deps) *Service {
-	return &Service{d: d, ordering: make(chan struct{}, 1), reported: map[string]time.Time{}}
+	return &Service{d: d, ordering: make(chan struct{}, 1), renewals: map[string]*renewal{}}
 }
 
 const (
