@@ -64,7 +64,7 @@ func readAccounts(conn *ldap.Conn, d access.Directory, names []string, into map[
 		return fmt.Errorf("search %s: %w", d.BaseDN, err)
 	}
 	found := map[string][]*ldap.Entry{}
-	for _, e := range result.Entries {
+	for _, e := range withoutCompatCopies(result.Entries) {
 		matched := false
 		for _, name := range names {
 			if len(names) == 1 ||

@@ -10,6 +10,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -95,10 +97,26 @@ func bindName(conn *ldap.Conn, d access.Directory, name string) (string, error) 
 	if err != nil {
 		return "", fmt.Errorf("search %s: %w", d.BaseDN, err)
 	}
-	if n := len(result.Entries); n != 1 {
+	entries := withoutCompatCopies(result.Entries)
+	if n := len(entries); n != 1 {
 		return "", loginRejectedError{fmt.Errorf("the directory has %d entries with that %s", n, d.UserAttr)}
 	}
-	return result.Entries[0].DN, nil
+	return entries[0].DN, nil
+}
+
+// compatDN matches the normalized DN of a user or group in FreeIPA's tree for old clients.
+var compatDN = regexp.MustCompile(`^([^,]+,cn=(?:users|groups)),cn=compat((?:,dc=[^,]+)+)$`)
+
+// withoutCompatCopies removes the copies that FreeIPA shows below cn=compat, if their originals are among the entries.
+func withoutCompatCopies(entries []*ldap.Entry) []*ldap.Entry {
+	found := map[string]bool{}
+	for _, e := range entries {
+		found[normalDN(e.DN)] = true
+	}
+	return slices.DeleteFunc(entries, func(e *ldap.Entry) bool {
+		m := compatDN.FindStringSubmatch(normalDN(e.DN))
+		return m != nil && found[m[1]+",cn=accounts"+m[2]]
+	})
 }
 
 // baseDN returns base_dn, or else the domain that an Active Directory server names.

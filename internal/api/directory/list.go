@@ -148,7 +148,7 @@ func (s *searcher) search(base, filter string, attributes []string) ([]*ldap.Ent
 		return nil, fmt.Errorf("search %s: %w", base, err)
 	}
 	s.referred = s.referred || len(result.Referrals) > 0
-	return result.Entries, nil
+	return withoutCompatCopies(result.Entries), nil
 }
 
 func readEntry(conn *ldap.Conn, dn, attribute string) (*ldap.Entry, error) {

@@ -102,3 +102,22 @@ func TestSessionsEndWithTheAccountInOpenLDAP(t *testing.T) {
 		t.Error("the record outlives its realm")
 	}
 }
+
+func TestTheCopiesThatFreeIPAListsBelowCompatAreIgnored(t *testing.T) {
+	s := newFixture(t)
+	container := func(name, parent string) string {
+		return fmt.Sprintf("dn: cn=%s,%s\nobjectClass: organizationalRole\ncn: %[1]s", name, parent)
+	}
+	for _, tree := range []string{"compat", "accounts"} {
+		top := "cn=" + tree + "," + base
+		s.Add(t, container(tree, base), container("users", top), container("groups", top),
+			strings.Replace(person("eve"), base, "cn=users,"+top, 1),
+			strings.Replace(strings.Replace(group("ipa", "eve"), base, "cn=groups,"+top, 1),
+				" "+base, "cn=users,"+top, 1))
+	}
+	s.run("sauh realm sync corp => read 3 users and 2 groups.*added 'eve@corp' to group 'ipa-corp'")
+	s.checker()("a login", "200", s.ticket("eve@corp", "secret of eve"))
+
+	s.Add(t, strings.Replace(person("ada"), base, "cn=users,cn=compat,"+base, 1)) // this one is no copy
+	s.wantLogins([3]string{"ada@corp", "secret of ada", ""})
+}
