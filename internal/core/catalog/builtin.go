@@ -15,7 +15,7 @@ func Builtin() []Source {
 		{Name: "ubuntu", Type: TypeBuiltin, Images: []Image{
 			ubuntu("26.04", "resolute"), ubuntu("24.04", "noble"), ubuntu("22.04", "jammy"),
 		}},
-		{Name: "alpine", Type: TypeBuiltin, Images: []Image{alpine("3.24", "generic_alpine-3.24.1")}},
+		{Name: "alpine", Type: TypeBuiltin, Images: []Image{alpine("3.24", "alpine-3.24.2-x86_64-cloudinit-r2")}},
 		{Name: "rocky", Type: TypeBuiltin, Images: []Image{rocky("10", "x86-64-v3"), rocky("9", "x86-64-v2")}},
 		// The distributions publish no container templates with an SSH server. Proxmox does, of Debian and Ubuntu.
 		{
@@ -25,7 +25,6 @@ func Builtin() []Source {
 				{Name: "debian:12", Kind: CT, Title: "Debian 12"},
 				{Name: "ubuntu:26.04", Kind: CT, Title: "Ubuntu 26.04 LTS"},
 				{Name: "ubuntu:24.04", Kind: CT, Title: "Ubuntu 24.04 LTS"},
-				{Name: "ubuntu:22.04", Kind: CT, Title: "Ubuntu 22.04 LTS"},
 				{Name: "alpine:3.24", Kind: CT, Title: "Alpine Linux 3.24", NoSSH: true},
 				{Name: "rocky:10", Kind: CT, Title: "Rocky Linux 10", NoSSH: true},
 				{Name: "rocky:9", Kind: CT, Title: "Rocky Linux 9", NoSSH: true},
@@ -61,8 +60,7 @@ func ubuntu(version, suite string) Image {
 
 // alpine names a point release, because Alpine has no URL for the latest one.
 func alpine(version, release string) Image {
-	file := "https://dl-cdn.alpinelinux.org/alpine/v" + version + "/releases/cloud/" + release +
-		"-x86_64-bios-cloudinit-r0.qcow2"
+	file := "https://dl-cdn.alpinelinux.org/alpine/v" + version + "/releases/cloud/" + release + ".qcow2"
 	return Image{
 		Name: "alpine:" + version, Kind: VM, Title: "Alpine Linux " + version, User: "alpine",
 		URL: file, ChecksumURL: file + ".sha512",

@@ -42,12 +42,8 @@ type definition struct {
 	family
 }
 
-func (d definition) stanza(alpine bool, own []string) stanza {
-	method := d.method
-	if method == slaac && alpine {
-		method = "manual" // BusyBox has no such method, and the kernel needs none
-	}
-	text := stanza{fmt.Sprintf("iface %s %s %s", d.name, d.inet, method), "\t" + beginMarker}
+func (d definition) stanza(own []string) stanza {
+	text := stanza{fmt.Sprintf("iface %s %s %s", d.name, d.inet, d.method), "\t" + beginMarker}
 	ip, mask := "ip -6", strconv.Itoa(d.address.Bits())
 	if d.address.Addr().Is4() {
 		ip, mask = "ip", d.netmask()
@@ -66,10 +62,16 @@ func (d definition) stanza(alpine bool, own []string) stanza {
 
 func (t tree) setInterfaces(links []link, alpine bool, s Settings) error {
 	const file = "/etc/network/interfaces"
+	// BusyBox and Debian's ifupdown2 reject the method "auto", and the kernel needs none.
+	const addons = "/usr/share/ifupdown2/addons"
+	lacksAuto := alpine || t.lexists(addons) && !t.lexists(addons+"/auto.py")
 	var wanted []definition
 	for _, l := range links {
 		if !t.ignoredWithNotice(file, l, s) && alpine {
 			l = withoutDHCPv6(l, s)
+		}
+		if l.v6.method == slaac && lacksAuto {
+			l.v6.method = "manual"
 		}
 		for _, d := range []definition{{l.name, "inet", l.v4}, {l.name, "inet6", l.v6}} {
 			if d.method != "" {
@@ -78,12 +80,12 @@ func (t tree) setInterfaces(links []link, alpine bool, s Settings) error {
 		}
 	}
 	return t.edit(file, 0o644, func(old []string) []string {
-		return mergeInterfaces(parseStanzas(old), wanted, alpine)
+		return mergeInterfaces(parseStanzas(old), wanted)
 	})
 }
 
 // mergeInterfaces replaces the first stanza of each wanted definition, and removes those that are no longer wanted.
-func mergeInterfaces(old []stanza, wanted []definition, alpine bool) []string {
+func mergeInterfaces(old []stanza, wanted []definition) []string {
 	missing := slices.Clone(wanted)
 	var merged []stanza
 	defined, removed := map[string]bool{}, map[string]bool{}
@@ -93,7 +95,7 @@ func mergeInterfaces(old []stanza, wanted []definition, alpine bool) []string {
 		i := slices.IndexFunc(missing, func(d definition) bool { return d.name == name && d.inet == inet })
 		switch {
 		case i >= 0:
-			s = missing[i].stanza(alpine, slices.DeleteFunc(own, assignsAddress))
+			s = missing[i].stanza(slices.DeleteFunc(own, assignsAddress))
 			missing = slices.Delete(missing, i, i+1)
 		case name == "" || block < 0 || !slices.Contains(s, "\t"+beginMarker):
 		case strings.TrimSpace(join(own)) != "":
@@ -131,7 +133,7 @@ func mergeInterfaces(old []stanza, wanted []definition, alpine bool) []string {
 			text, automatic[d.name] = append(text, "auto "+d.name), true
 		}
 		if isNew {
-			text = append(text, d.stanza(alpine, nil)...)
+			text = append(text, d.stanza(nil)...)
 		}
 	}
 	return text

@@ -172,6 +172,16 @@ func TestDebianKeepsTheAdministratorsContent(t *testing.T) {
 	})
 }
 
+func TestSLAACNeedsNoMethodWhereIfupdown2LacksIt(t *testing.T) {
+	for addon, method := range map[string]string{"dhcp.py": "manual", "auto.py": "auto"} {
+		c := newContainer(t, debian.with(files{"usr/share/ifupdown2/addons/" + addon: ""}))
+		c.configure(Settings{Hostname: "web", NICs: []NIC{{Name: "eth0", IP6: "auto"}}})
+		if got := c.files()["etc/network/interfaces"]; !strings.Contains(got, "iface eth0 inet6 "+method+"\n") {
+			t.Errorf("with %s, want the method %s:\n%s", addon, method, got)
+		}
+	}
+}
+
 func TestUbuntuGetsNetworkdFiles(t *testing.T) {
 	const file, first = "etc/systemd/network/eth0.network", "etc/systemd/network/05-sauh-eth0.network"
 	c := newContainer(t, ubuntu.with(files{
