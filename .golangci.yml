@@ -48,6 +48,7 @@ linters:
             - "!**/internal/backup/worker/**"
             - "!**/internal/backup/guestfs/**"
             - "!**/internal/testutil/qemu.go"
+            - "!**/internal/testutil/apttest/**"
             - "!$test"
           deny:
             - {pkg: "os/exec", desc: "programs are started by sys and the drivers"}

@@ -19,9 +19,12 @@ DIRTY   := $(if $(shell git --no-optional-locks status --porcelain 2>/dev/null),
 VERSION := $(shell cat VERSION)
 BIN     := bin
 PREFIX  ?= /usr/local
+REPO_DIR  ?= out/repo
+REPO_DAYS ?= 90
+REPO_KEY  ?= $(REPO_DIR)/sauh.asc
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)$(DIRTY)
 
-.PHONY: help up down demo study test build deb iso install check lint fmt web race test-full bench figures clean \
+.PHONY: help up down demo study test build deb repo iso install check lint fmt web race test-full bench figures clean \
 	distclean uninstall setup fuzz soak lab-soak setup-go setup-web setup-lint setup-test setup-study \
 	setup-file-restore setup-full
 
@@ -71,10 +74,16 @@ deb: ## build the Debian package out/sauh_VERSION_amd64.deb
 	@$(MAKE) --no-print-directory build BIN=out/deb
 	@packaging/deb/build.sh '$(VERSION)' out/deb out
 
-iso: deb build ## build the installer out/sauh_VERSION_amd64.iso (root; downloads Debian 13)
+repo: deb ## add the package to a signed APT repository; REPO_SIGNER=FINGERPRINT, REPO_DIR=out/repo, REPO_DAYS=90
+	@packaging/repo.sh '$(REPO_SIGNER)' '$(REPO_DAYS)' '$(REPO_DIR)' out/sauh_$(VERSION)_amd64.deb
+
+iso: deb build ## build the installer out/sauh_VERSION_amd64.iso (root; downloads Debian 13); REPO_URL=, REPO_KEY=
+	@rm -rf out/iso/files && mkdir -p out/iso/files
+	@$(if $(REPO_URL),bin/sauh package source '$(REPO_URL)' '$(REPO_KEY)' out/iso/files)
 	@scripts/setup.sh iso
 	$(GO) build -ldflags '-s -w' -o out/iso/sauh-installer ./cmd/sauh-installer
-	@$(IN_SYSTEM) packaging/iso/build.sh '$(VERSION)' out/sauh_$(VERSION)_amd64.deb out/iso/sauh-installer out
+	@$(IN_SYSTEM) packaging/iso/build.sh '$(VERSION)' out/sauh_$(VERSION)_amd64.deb out/iso/sauh-installer \
+		out/iso/files out
 
 install: build ## install Sauh from source, with the packages that it needs (root); PREFIX=/usr/local, DESTDIR=
 	@$(if $(DESTDIR),,scripts/prerequisites.sh --install)

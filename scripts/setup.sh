@@ -59,7 +59,7 @@ if grep -qs Y /sys/module/apparmor/parameters/enabled; then LAB="$LAB apparmor";
 SERVERS='docker-registry openssh-server bind9 bind9-dnsutils slapd samba-ad-dc samba-ad-provision samba-dsdb-modules'
 BROWSER='chromium virt-viewer xvfb libatomic1'
 TESTS="$SERVERS $BROWSER git make openssl qemu-guest-agent rsync vim bzip2 restic"
-TESTS="$TESTS lvm2 thin-provisioning-tools btrfs-progs promtool"
+TESTS="$TESTS lvm2 thin-provisioning-tools btrfs-progs promtool gpg gpg-agent"
 COMPILER='gcc libc6-dev'
 STUDY='ffmpeg pandoc librsvg2-bin weasyprint fonts-liberation fonts-dejavu-core'
 # libguestfs builds its appliance from an installed kernel.

@@ -15,6 +15,9 @@ report() {
 }
 trap 'agetty --reload' EXIT
 
+# The hardware clock may keep local time. Give chrony a minute to correct it before certificates are created.
+chronyc waitsync 60 1 0 1 >/dev/null || echo "The clock is not synchronized; continuing." >&2
+
 # Status 3 means that the node works, but doctor has findings.
 output=$(sauh init --yes --node "$NODE" --mgmt "$MGMT" --cluster "$CLUSTER" --cluster-nic "$CLUSTER_NIC" 2>&1)
 case $? in

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"unicode"
 )
@@ -38,8 +39,7 @@ type step struct {
 
 // Install erases the plan's disk and installs the system on it. It calls starting before each step.
 func (m Machine) Install(ctx context.Context, p *Plan, starting func(title string)) error {
-	_, err := os.Stat(m.path("/sys/firmware/efi"))
-	i := &installation{Machine: m, Plan: p, uefi: err == nil}
+	i := &installation{Machine: m, Plan: p, uefi: m.hasUEFI()}
 	i.esp, i.boot, i.root = p.Disk.partition(2), p.Disk.partition(3), p.Disk.partition(4)
 	for n, s := range []step{
 		{title: "Checking the installation medium", do: i.verify},
@@ -112,7 +112,8 @@ func (i *installation) format(ctx context.Context) (err error) {
 		},
 		settle, []string{"udevadm", "wait", "--timeout=120", i.esp, i.boot, i.root},
 		[]string{"wipefs", "--all", "--force", i.esp, i.boot, i.root},
-		[]string{"mkfs.vfat", "-F", "32", i.esp},
+		// With larger clusters, a disk with 4 KiB sectors would get too few of them for FAT32.
+		[]string{"mkfs.vfat", "-F", "32", "-s", strconv.Itoa(max(1, 4096/max(i.Disk.SectorBytes, 512))), i.esp},
 		[]string{"mkfs.ext4", "-q", "-F", i.boot}, mkfs,
 		// GRUB finds the root by its UUID only if udev has made the link.
 		[]string{"udevadm", "trigger", "--settle", i.esp, i.boot, i.root},
@@ -160,6 +161,11 @@ func (i *installation) runInTarget(ctx context.Context, input string, argv ...st
 
 func (i *installation) configure(ctx context.Context) error {
 	if err := i.writeFiles(); err != nil {
+		return err
+	}
+	// The publisher's APT source and key, if the ISO has them.
+	err := os.CopyFS(i.path(target), os.DirFS(i.path(Medium+"/sauh/files")))
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	chpasswd := []string{"chpasswd"}

@@ -51,6 +51,7 @@ func TestOnlyTheChosenDiskIsWrittenAndItIsLabeledLast(t *testing.T) {
 		s.Devices[0].Name, s.Devices[0].Children = c.disk, []installer.Disk{{Name: c.part + "7", FSType: "zfs_member"}}
 		if c.uefi {
 			s.Write("/sys/firmware/efi/fw_platform_size", "64")
+			s.Devices[0].SectorBytes = 4096
 		}
 		testutil.Must(t, install(t, s, planFor(t, s)))
 
@@ -100,6 +101,7 @@ func TestTheRootIsXFSByDefaultAndGRUBReadsExt4(t *testing.T) {
 func TestNothingIsWrittenIfTheMediumOrTheDiskIsNotAsExpected(t *testing.T) {
 	for want, change := range map[string]func(*installertest.Server){
 		"medium is damaged": func(s *installertest.Server) { s.Failing = "sha256sum" },
+		"BIOS cannot boot":  func(s *installertest.Server) { s.Devices[0].SectorBytes = 4096 },
 		"was removed":       func(s *installertest.Server) { s.Devices = s.Devices[1:] },
 		"or replaced":       func(s *installertest.Server) { s.Devices[0].Serial = "another" },
 		"was not shown":     func(s *installertest.Server) { s.Devices[0].FSType = "LVM2_member" },
@@ -156,6 +158,16 @@ func TestEachMachineGetsItsOwnIDAndSecretsArePrivate(t *testing.T) {
 	}
 }
 
+func TestTheISOsRepositoryIsInstalled(t *testing.T) {
+	const source = "/etc/apt/sources.list.d/sauh.sources"
+	s := installertest.New(t)
+	s.Write(installer.Medium+"/sauh/files"+source, "Types: deb\n")
+	testutil.Must(t, install(t, s, planFor(t, s)))
+	if got := s.Installed(source); got != "Types: deb\n" {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestInitAcceptsTheInstalledFiles(t *testing.T) {
 	s, d := installertest.New(t), setuptest.New(t)
 	testutil.Must(t, install(t, s, planFor(t, s)))
@@ -176,7 +188,7 @@ func TestInitAcceptsTheInstalledFiles(t *testing.T) {
 }
 
 func TestTheFirstBoot(t *testing.T) {
-	const initNode = "init --yes --node n2 --mgmt 10.9.1.11 --cluster 10.9.2.11/24 --cluster-nic ens5\n"
+	const initNode = "waitsync\ninit --yes --node n2 --mgmt 10.9.1.11 --cluster 10.9.2.11/24 --cluster-nic ens5\n"
 	key := installertest.Key(time.Now().Add(time.Hour))
 	join := "cluster status\ncluster join - " + key + "\n"
 	for _, c := range []struct {
@@ -211,7 +223,7 @@ func TestTheFirstBoot(t *testing.T) {
 			testutil.Must(t, install(t, s, p))
 			root := s.Root + installertest.Target
 			for name, body := range map[string]string{
-				"agetty": "", "sleep": "",
+				"agetty": "", "sleep": "", "chronyc": "echo $1 >>calls; exit 1",
 				"sauh": `echo "$@" $(cat) >>calls; case "$1 $2" in ` + c.sauh + ` *status) exit 1;; esac`,
 			} {
 				testutil.Must(t, os.WriteFile(root+"/"+name, []byte("#!/bin/sh\n"+body+"\n"), 0o755))

@@ -38,6 +38,8 @@ const (
 	// minDiskBytes leaves some GiB for the store (the cluster's etcd), logs and updates. VirtualBox's smallest
 	// suggestion is 8 GiB.
 	minDiskBytes = 8 * units.GiB
+	// biosSectorBytes is the only sector size that GRUB for BIOS supports.
+	biosSectorBytes = 512
 )
 
 // Machine is the machine that runs the installer.
@@ -66,6 +68,11 @@ func ThisMachine() (Machine, error) {
 }
 
 func (m Machine) path(name string) string { return filepath.Join(m.Root, name) }
+
+func (m Machine) hasUEFI() bool {
+	_, err := os.Stat(m.path("/sys/firmware/efi"))
+	return err == nil
+}
 
 // run runs programs in order, until one fails.
 func (m Machine) run(ctx context.Context, commands ...[]string) error {
@@ -97,6 +104,9 @@ type Disk struct {
 	FSType, Label, PartLabel  string
 	PTType, MountPoint        string
 	Children                  []Disk
+	SectorBytes               int `json:"log-sec"`
+	// Unbootable is set by [Machine.Disks] if the machine's firmware does not support the sector size.
+	Unbootable bool `json:"-"`
 }
 
 // Path returns the device file.
@@ -160,6 +170,10 @@ func (d Disk) Check(disks []Disk) error {
 	if d.SizeBytes < minDiskBytes {
 		return problem("%s is too small; use a disk of at least %d GiB", d.Path(), minDiskBytes/units.GiB)
 	}
+	if d.Unbootable {
+		return problem("BIOS cannot boot from %s, which has sectors of %d bytes; boot the installer with UEFI, or "+
+			"use another disk", d.Path(), d.SectorBytes)
+	}
 	return nil
 }
 
@@ -169,7 +183,7 @@ func (m Machine) blockDevices(ctx context.Context) ([]Disk, error) {
 		return nil, err
 	}
 	out, err := m.Run(ctx, nil, "lsblk", "--json", "--bytes", "--tree", "--output",
-		"NAME,TYPE,MODEL,SERIAL,SIZE,RO,FSTYPE,LABEL,PARTLABEL,PTTYPE,MOUNTPOINT")
+		"NAME,TYPE,MODEL,SERIAL,SIZE,RO,FSTYPE,LABEL,PARTLABEL,PTTYPE,MOUNTPOINT,LOG-SEC")
 	if err != nil {
 		return nil, err
 	}
@@ -185,6 +199,9 @@ func (d Disk) holdsAnswer() bool { return strings.EqualFold(d.Label, answerLabel
 // Disks returns the writable disks, without those of the ISO and of the answer file.
 func (m Machine) Disks(ctx context.Context) ([]Disk, error) {
 	disks, err := m.blockDevices(ctx)
+	for i := range disks {
+		disks[i].Unbootable = disks[i].SectorBytes > biosSectorBytes && !m.hasUEFI()
+	}
 	return slices.DeleteFunc(disks, func(d Disk) bool {
 		return d.Type != "disk" || d.ReadOnly || d.SizeBytes == 0 ||
 			d.has(func(d Disk) bool { return d.Label == mediumLabel || d.holdsAnswer() })

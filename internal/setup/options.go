@@ -34,6 +34,8 @@ type Options struct {
 	NTP []string
 	// Peers are NAME=ADDRESS pairs for /etc/hosts.
 	Peers []string
+	// Repository is the address of an APT repository from `make repo`, and RepositoryKey the file of its public key.
+	Repository, RepositoryKey string
 }
 
 // Defaults returns the options of the last run or, on a new machine, detected ones. Mgmt is "" if none was found.

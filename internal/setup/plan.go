@@ -66,10 +66,10 @@ type planner struct {
 // input is a *model.InvalidError whose Param is the name of the flag.
 func (m Machine) Plan(ctx context.Context, o Options) (*Plan, error) {
 	p := &planner{Machine: m, Options: o}
-	p.Backups = "/var/backups/sauh/" + m.Now().Format("20060102-150405")
+	p.Backups = m.backupDir()
 	for _, part := range []func(context.Context) error{
 		p.complete, p.checkUnits, p.network, p.hostname, p.hosts, p.clock, p.watchdog, p.lvm, p.storage, p.agentConfig,
-		p.services, p.containers,
+		p.services, p.containers, p.repository, p.pinNICs,
 	} {
 		if err := part(ctx); err != nil {
 			return nil, err
@@ -192,6 +192,8 @@ func changedLines(old, text string) []string {
 	}
 	return removed
 }
+
+func (m Machine) backupDir() string { return "/var/backups/sauh/" + m.Now().Format("20060102-150405") }
 
 func (m Machine) path(name string) string { return filepath.Join(m.Root, name) }
 

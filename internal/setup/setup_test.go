@@ -3,6 +3,7 @@ package setup_test
 import (
 	"context"
 	"errors"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -18,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/setup"
 	"sauh.dev/sauh/internal/setup/setuptest"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/testutil/apttest"
 )
 
 const (
@@ -298,4 +300,65 @@ func TestAMachineIsPreparedForContainers(t *testing.T) {
 			t.Errorf("the administrator's containers would lose their bridge: %s", s.Summary)
 		}
 	}
+}
+
+func TestNICsKeepTheirNames(t *testing.T) {
+	d := setuptest.New(t)
+	d.Write("/usr/sbin/update-initramfs", "")
+	for name, c := range map[string]struct{ mac, origin, unbonded string }{
+		"ens4":            {"52:54:00:09:01:11", "0", ""},
+		"ens5":            {"52:54:00:09:01:11", "3", "52:54:00:09:01:12"},
+		"enp1s0v0":        {"02:00:00:00:00:01", "1", ""},
+		"enx020000000002": {"02:00:00:00:00:02", "0", ""},
+		"enP1s1":          {"02:00:00:00:00:03", "0", ""},
+		"eth0":            {"02:00:00:00:00:03", "0", ""},
+	} {
+		for file, text := range map[string]string{
+			"device": "", "address": c.mac, "addr_assign_type": c.origin, "bonding_slave/perm_hwaddr": c.unbonded,
+		} {
+			d.Write("/sys/class/net/"+name+"/"+file, text)
+		}
+		if !strings.HasPrefix(name, "ens") {
+			d.Links = append(d.Links, network.Interface{Name: name, Kind: "eth"})
+		}
+	}
+	prepare(t, d, twoNetworks())
+	files := d.Files()
+	maps.DeleteFunc(files, func(name, _ string) bool { return !strings.HasSuffix(name, ".link") })
+	contains(t, files["/etc/systemd/network/90-sauh-ens4.link"], "MACAddress=52:54:00:09:01:11\n", "Name=ens4\n")
+	contains(t, files["/etc/systemd/network/90-sauh-ens5.link"], "MACAddress=52:54:00:09:01:12\n", "Name=ens5\n")
+	contains(t, d.Changes[len(d.Changes)-1], "update-initramfs -u")
+	if len(files) != 2 {
+		t.Errorf("got the link files %q", files)
+	}
+}
+
+func TestTheRepositoryNeedsAnAddressAndAPublicKey(t *testing.T) {
+	d, publisher := setuptest.New(t), apttest.NewPublisher(t)
+	public := publisher.Run("gpg", "--armor", "--export")
+	d.Write("/public", "\ufeff"+strings.ReplaceAll(public, "\n", "\r\n"))
+	d.Write("/both", public+publisher.Run("gpg", "--armor", "--export-secret-keys"))
+	const address = "https://example.test/sauh"
+	for _, c := range [][3]string{
+		{address, "", "repository-key: specify"},
+		{address, "/missing", "no such file"},
+		{address, "/both", "has a private key"},
+		{address, "/etc/hosts", "not an OpenPGP public key"},
+		{"", "/public", "not the address"},
+		{"example.test/sauh", "/public", "not the address"},
+		{"file:sauh", "/public", "not the address"},
+		{address + " x", "/public", "not the address"},
+		{address + "\nTrusted: yes", "/public", "not the address"},
+		{"https://ann:secret@example.test", "/public", "auth.conf.d"},
+	} {
+		if c[1] != "" {
+			c[1] = d.Root + c[1]
+		}
+		wantRefused(t, d, setup.Options{Repository: c[0], RepositoryKey: c[1]}, c[2])
+	}
+	prepare(t, d, setup.Options{Repository: "file:/mnt/sauh", RepositoryKey: d.Root + "/public"})
+	prepare(t, d, setup.Options{Repository: address})
+	contains(t, d.Files()["/etc/apt/sources.list.d/sauh.sources"], "URIs: "+address+"\n")
+	contains(t, d.Files()["/etc/apt/keyrings/sauh.asc"], public)
+	contains(t, d.Changes[len(d.Changes)-1], "apt-get", "sauh.sources")
 }

@@ -1,11 +1,13 @@
 #!/bin/sh
 # Builds the installer ISO and its checksum.
 #
-#   build.sh VERSION PACKAGE INSTALLER OUT   writes OUT/sauh_VERSION_amd64.iso
+#   build.sh VERSION PACKAGE INSTALLER FILES OUT   writes OUT/sauh_VERSION_amd64.iso
+#
+# The installer copies the contents of the directory FILES into the new system.
 set -eu
 umask 022
 
-version=$1 package=$2 installer=$3 out=$4
+version=$1 package=$2 installer=$3 files=$4 out=$5
 here=$(cd "$(dirname "$0")" && pwd)
 iso=sauh_${version}_amd64.iso
 [ "$(id -u)" = 0 ] || { echo "iso: building the ISO requires root privileges: use sudo" >&2 && exit 1; }
@@ -24,7 +26,8 @@ sed "s/@VERSION@/$version/" "$here/grub.cfg" >"$tree/boot/grub/grub.cfg"
 cp "$package" "$tree/sauh/sauh.deb"
 cp "$installer" "$tree/sauh/sauh-installer"
 cp "$here/sauh-installer.service" "$tree/sauh/"
-(cd "$tree/sauh" && sha256sum system.squashfs sauh.deb sauh-installer >SHA256SUMS)
+cp -R "$files" "$tree/sauh/files"
+(cd "$tree/sauh" && find system.squashfs sauh.deb sauh-installer files -type f -exec sha256sum {} + >SHA256SUMS)
 
 # An addition to the initramfs. Its empty rule keeps udev from activating volume groups, which can write to them.
 install -D -m 644 "$here/mount-iso.sh" "$work/initrd/scripts/sauh-iso"

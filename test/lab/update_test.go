@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/rollout"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/testutil/apttest"
 )
 
 // buildPackages creates two versions of a package. Like Sauh's own, the second restarts the agent and needs a reboot.
@@ -37,20 +37,17 @@ touch /run/reboot-required
 END
 	chmod 755 DEBIAN/postinst
 done
-cd /srv/nas/apt
-{ dpkg-deb --field 2.deb; echo Filename: ./2.deb; echo Size: $(wc -c <2.deb); echo SHA256: $(sha256sum <2.deb | cut -c-64); } >Packages
 `
 
-// offerUpdate gives each node an APT repository with one upgrade. A node's changes never reach the host.
+// offerUpdate gives each node a signed APT repository with one upgrade. A node's changes never reach the host.
 func (r *testLab) offerUpdate() {
 	r.t.Helper()
-	if _, err := exec.LookPath("apt-get"); err != nil {
-		r.t.Skip("this machine has no APT")
-	}
+	publisher, apt := apttest.NewPublisher(r.t), filepath.Join(r.NAS(), "apt")
 	r.Shell("n1", buildPackages)
+	publisher.Publish(apt+"/repo", apt+"/1.deb", apt+"/2.deb")
 	for _, n := range r.names {
-		r.Shell(n, `rm -f /etc/apt/sources.list.d/* && dpkg -i /srv/nas/apt/1.deb &&
-echo 'deb [trusted=yes] file:/srv/nas/apt ./' >/etc/apt/sources.list`)
+		r.Shell(n, `rm -f /etc/apt/sources.list /etc/apt/sources.list.d/* && dpkg -i /srv/nas/apt/1.deb &&
+sauh package source file:/srv/nas/apt/repo /srv/nas/apt/repo/sauh.asc /`)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/testutil/apttest"
 )
 
 const rootPassword = "correct-horse"
@@ -20,7 +21,9 @@ const rootPassword = "correct-horse"
 // Each machine keeps the ISO as its first boot device, and its answer file, to the end.
 func blankMachinesBecomeAClusterFromTheISO(t *testing.T) {
 	step(t, "building the ISO")
-	hostWithNetwork(t, "make", "-C", repository, "iso")
+	published := t.TempDir()
+	apttest.NewPublisher(t).Publish(published, debianPackage(t))
+	hostWithNetwork(t, "make", "-C", repository, "iso", "REPO_URL=file:/srv/sauh", "REPO_DIR="+published)
 	iso := strings.TrimSuffix(debianPackage(t), ".deb") + ".iso"
 	host(t, "env", "--chdir", filepath.Dir(iso), "sha256sum", "--check", iso+".sha256")
 
@@ -50,6 +53,8 @@ func blankMachinesBecomeAClusterFromTheISO(t *testing.T) {
 
 	s.addNFS()
 	n1.run("mkdir /mnt/share; mount -t 9p -o trans=virtio,ro,msize=512000 share /mnt/share")
+	n1.run("cp -R " + s.copyToShare(published) + ` /srv/sauh; chmod 755 /srv/sauh
+apt-get -q --error-on=any -o Dir::Etc::SourceList=- update; apt-cache madison sauh | grep -F file:/srv/sauh`)
 	g := n1.createGuest(100, "nas", "")
 	g.awaitWrites()
 	t.Log(n1.run("sauh vm migrate 100 --to n3 --online >log 2>&1 || { cat log; false; }; tail -n 1 log"))
@@ -61,6 +66,7 @@ func blankMachinesBecomeAClusterFromTheISO(t *testing.T) {
 	g.verify(2)
 	n3.boot()
 	s.awaitCluster()
+	n3.run("udevadm info --export-db | grep ID_NET_LINK_FILE=/etc/systemd/network/90-sauh-")
 	if id := n3.run("cat /etc/machine-id"); !slices.Contains(ids, id) {
 		t.Errorf("after the power cut, n3 has the new machine ID %s", id)
 	}

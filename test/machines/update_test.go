@@ -9,21 +9,24 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/core/rollout"
+	"sauh.dev/sauh/internal/testutil/apttest"
 )
 
-// A new release of Sauh arrives from an APT repository. Its installation restarts the agent (the per-node daemon),
+// A new release of Sauh arrives from `make repo`. Its installation restarts the agent (the per-node daemon),
 // which runs the update. Replacing the guard (the self-fencing daemon) needs a reboot.
 func clusterUpdateRestartsNoGuest(t *testing.T) {
 	const version = "99.0.0"
-	hostWithNetwork(t, "make", "-C", repository, "deb", "VERSION="+version)
+	published := filepath.Join(t.TempDir(), "repo")
+	hostWithNetwork(t, "env", apttest.NewPublisher(t).Env, "make", "-C", repository, "repo", "VERSION="+version,
+		"REPO_SIGNER="+apttest.Signer, "REPO_DIR="+published)
 	s := startCluster(t)
-	deb := s.copyToShare(filepath.Join(repository, "out", "sauh_"+version+"_amd64.deb"))
+	shared := s.copyToShare(published)
 	n1 := s.nodes[0]
 	s.addNFS()
 	g := n1.createGuest(100, "nas", "")
 	forEach(s.nodes, func(m *machine) {
-		m.run(`mkdir /srv/new; cd /srv/new; cp ` + deb + ` .; apt-ftparchive packages . >Packages
-echo 'deb [trusted=yes] file:/srv/new ./' >>/etc/apt/sources.list`)
+		m.run("cp -R " + shared + " /srv/new; sauh init --yes --repository file:/srv/new --repository-key " +
+			"/srv/new/sauh.asc || [ $? = 3 ]") // doctor's findings are not the subject here
 	})
 	g.awaitWrites()
 	g.addToHA(n1)

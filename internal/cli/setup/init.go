@@ -56,7 +56,8 @@ func initCommand(env *command.Env, machine func() (setup.Machine, error)) *cobra
 	cmd := &cobra.Command{
 		Use: "init", Short: "Prepare this machine as a node",
 		Long: `Set the host name, move the management address into a bridge, assign the cluster address, configure
-/etc/hosts, chrony, the watchdog, the LVM filter and the storage 'local', and start the services.
+/etc/hosts, chrony, the watchdog, the LVM filter and the storage 'local', pin the names of the NICs,
+and start the services.
 
 The command asks for what the flags do not specify, shows its plan and waits for confirmation. It
 backs up the files that it changes in /var/backups/sauh. Running it again completes what is missing.
@@ -87,6 +88,8 @@ It ends with 'sauh doctor'. The exit status is 0 unless a step fails (1) or doct
 		"directory of the storage 'local', or none (default: /var/lib/vz)")
 	f.StringSliceVar(&r.NTP, "ntp", nil, "additional time servers for chrony")
 	f.StringSliceVar(&r.Peers, "peer", nil, "other nodes to add to /etc/hosts, as NAME=ADDRESS")
+	f.StringVar(&r.Repository, "repository", "", "address of the APT repository from which Sauh is updated")
+	f.StringVar(&r.RepositoryKey, "repository-key", "", "file with the public key that signs the repository")
 	f.BoolVarP(&r.yes, "yes", "y", false, "use the defaults and do not ask for confirmation")
 	f.BoolVar(&r.dryRun, "dry-run", false, "show the plan for the flags and defaults, without questions or changes")
 	return cmd

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/setup"
 )
 
 // agentAPI is what the package's commands need of the local agent (the per-node daemon), which may be of an older
@@ -52,9 +53,21 @@ func packageCommand(env *command.Env) *cobra.Command {
 	}
 	cmd := command.Group("package", "Commands for the scripts of the Debian package", "  sauh package restart",
 		sub("restart", "Restart the agent with HA disarmed on this node", services.restart),
-		sub("stop", "Stop and disable the services, unless HA-managed guests depend on them", services.stop))
+		sub("stop", "Stop and disable the services, unless HA-managed guests depend on them", services.stop),
+		sourceCommand(env))
 	cmd.Hidden = true
 	return cmd
+}
+
+// sourceCommand is for `make iso`.
+func sourceCommand(env *command.Env) *cobra.Command {
+	return &cobra.Command{
+		Use: "source ADDRESS KEY ROOT", Short: "Write the files of an APT repository's source below a directory",
+		Hidden: true, Args: command.Args("ADDRESS", "KEY", "ROOT"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return setup.Machine{Root: args[2], Now: env.Now}.WriteSource(cmd.Context(), args[0], args[1])
+		},
+	}
 }
 
 // dependents describes the HA resources and the quorum that depend on this node's agent.

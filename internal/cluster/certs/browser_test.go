@@ -56,3 +56,11 @@ func TestTheBrowserCertificateIsShortLivedStableAndRenewed(t *testing.T) {
 		t.Errorf("without the CA's key, the node's certificate is not used: %v", err)
 	}
 }
+
+func TestCertificatesStayValidWhenAClockInLocalTimeIsCorrected(t *testing.T) {
+	ahead := time.Now().Add(14 * time.Hour)
+	ca := testutil.Value(certs.NewCA("test", ahead))(t)
+	roots := x509.NewCertPool()
+	roots.AddCert(ca.Cert)
+	testutil.Value(testutil.Value(ca.Issue("n1", nil, ahead))(t).Cert.Verify(x509.VerifyOptions{Roots: roots}))(t)
+}

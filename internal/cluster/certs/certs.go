@@ -33,8 +33,9 @@ const (
 	CAYears = 10
 	// NodeYears is how long a node's certificate is valid, unless the CA expires sooner.
 	NodeYears = 10
-	// backdate lets a node whose clock is a little behind accept a new certificate.
-	backdate = 10 * time.Minute
+	// backdate keeps a new certificate valid when the clock is corrected. A hardware clock in local time is up to 14
+	// hours ahead.
+	backdate = 24 * time.Hour
 )
 
 // ErrMismatch means that a certificate, key, CA or fingerprint does not belong to the others.

@@ -27,13 +27,17 @@ echo $? >status.new
 mv status.new status
 `
 
-// The commands of a job. They remove no package, and keep configuration files that the administrator has changed.
+// The commands of a job. They remove no package but old kernels, and keep configuration files that the administrator
+// has changed.
 const (
 	aptGet          = "apt-get -q -y -o DPkg::Lock::Timeout=600 -o Dpkg::Use-Pty=0 "
 	downloadCommand = "apt-get -q --error-on=any update && " + aptGet + "--download-only dist-upgrade"
 	// dpkg first completes an installation that was interrupted. If it cannot, APT says why.
 	installCommand = "dpkg --force-confdef --force-confold --configure -a; " + aptGet +
 		"-o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold --no-remove --fix-broken dist-upgrade"
+	// cleanCommand frees the space that apt would free, but apt-get does not. APT keeps the running and the newest
+	// kernel.
+	cleanCommand = aptGet + "clean; " + aptGet + "-o APT::Get::AutomaticRemove::Kernels=true install"
 )
 
 const (
@@ -91,7 +95,7 @@ func (s *System) Upgrade(ctx context.Context, job string, install bool, logf fun
 func (s *System) startJob(ctx context.Context, dir string, install bool) error {
 	command := downloadCommand
 	if install {
-		command = installCommand
+		command = installCommand + " || exit; " + cleanCommand + "; true" // the upgrade itself has succeeded
 	}
 	// Pass the script as a file, because systemd would expand the variables in a command line.
 	script := filepath.Join(dir, "job.sh")
@@ -153,12 +157,19 @@ func (s *System) Outdated() (reboot string, guests bool) {
 	const tick = 10 * time.Millisecond
 	ticks, _ := sys.ProcessStart(1) // a simulated node in a container boots later than its kernel
 	booted := time.Now().Add(time.Duration(ticks)*tick - sys.BootTime())
-	kernels, _ := filepath.Glob(s.path("boot/vmlinuz-*"))
-	for _, kernel := range kernels {
-		var st unix.Stat_t
-		if unix.Stat(kernel, &st) == nil && time.Unix(st.Ctim.Unix()).After(booted) {
-			reboot = "the kernel " + strings.TrimPrefix(filepath.Base(kernel), "vmlinuz-") +
-				" was installed since the last boot"
+	// The packages of these files do not request a reboot.
+	for _, kind := range []struct{ name, pattern string }{
+		{"the microcode", "lib/firmware/*-ucode/*"},
+		{"the kernel module", "lib/modules/*/updates/dkms/*"},
+		{"the kernel", "boot/vmlinuz-*"},
+	} {
+		files, _ := filepath.Glob(s.path(kind.pattern))
+		for _, file := range files {
+			var st unix.Stat_t
+			if unix.Stat(file, &st) == nil && time.Unix(st.Ctim.Unix()).After(booted) {
+				reboot = kind.name + " " + strings.TrimPrefix(filepath.Base(file), "vmlinuz-") +
+					" was installed since the last boot"
+			}
 		}
 	}
 	if _, err := os.Stat(s.path("run/reboot-required")); err == nil && reboot == "" {

@@ -23,8 +23,12 @@ func TestPendingRebootAndOutdatedQEMUAreDetected(t *testing.T) {
 		"ceph-osd runs a replaced /usr/lib/libssl.so.3 false": {
 			"proc/7/comm": "ceph-osd\n", "proc/7/maps": replaced,
 		},
-		"the kernel 6.12 was installed since the last boot false": {"boot/vmlinuz-6.12": ""},
-		"a package has requested it false":                        {"run/reboot-required": ""},
+		"the kernel 6.12 was installed since the last boot false":        {"boot/vmlinuz-6.12": ""},
+		"the microcode 06-8f-08 was installed since the last boot false": {"lib/firmware/intel-ucode/06-8f-08": ""},
+		"the kernel module zfs.ko.xz was installed since the last boot false": {
+			"lib/modules/6.12/updates/dkms/zfs.ko.xz": "",
+		},
+		"a package has requested it false": {"run/reboot-required": ""},
 	} {
 		s, _ := newSystem(t, files, nil)
 		if reboot, guests := s.Outdated(); fmt.Sprint(reboot, " ", guests) != want {
