@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/study/result"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // tables maps the name in each <!-- figures: NAME --> comment of the page to the function that returns its table.
@@ -15,7 +16,7 @@ func (r *results) tables() map[string]func() table {
 		"storage": r.storage, "disk sizes": r.diskSizes, "replication": r.replication, "backups": r.backups,
 		"containers": r.containers, "volumes": r.volumes, "api": r.api, "files": r.files, "store": r.store,
 		"idle": r.idle, "size": r.size, "ksm": r.ksm, "first run": r.firstRun, "networks": r.networks,
-		"vm disks": r.vmDisks, "full memory": r.fullMemory,
+		"vm disks": r.vmDisks, "full memory": r.fullMemory, "commands": r.commands, "full node": r.fullNode,
 	}
 }
 
@@ -160,6 +161,40 @@ func (r *results) drain() table {
 		r.figureRow("QEMU's pause with the ownership transaction, against without", "migration/pause"))
 }
 
+func (r *results) commands() table {
+	t := newTable("Command", "Engine", "API", "CLI")
+	for _, kind := range []string{"VM", "container"} {
+		for _, command := range []string{
+			"start", "stop", "snapshot", "clone", "launch", "restore of an archive", "restore from a repository",
+		} {
+			for _, guest := range []string{"small " + kind, "large " + kind} {
+				if guest == "large container" && command == "launch" {
+					continue
+				}
+				name := "command/" + guest + "/" + command
+				cells := row(strings.ToUpper(guest[:1]) + guest[1:] + ": " + command)
+				for _, way := range []string{"/API", "/CLI"} {
+					m := r.figure(name + way)
+					c := m.cell()
+					if way == "/API" {
+						cells = append(cells, cell{text: figure.Format(m.Baseline, m.Unit)})
+					}
+					c.text = figure.Format(m.Value, m.Unit) + " = " + figure.Format(m.Value/m.Baseline, "×")
+					cells = append(cells, c)
+				}
+				t = t.with(cells)
+			}
+		}
+	}
+	return t
+}
+
+func (r *results) fullNode() table {
+	return newTable("30 idle VMs, against bare QEMU", "Result").with(
+		row("`sauh node drain`", r.figure("full node/drain").cell()),
+		row("Recovery, from fencing until all run", r.figure("full node/recovery").cell()))
+}
+
 func (r *results) storage() table {
 	// The experiment's name has %s in place of the storage.
 	of := func(label, experiment, metric string) []cell {
@@ -215,8 +250,6 @@ func (r *results) backups() table {
 		r.figureRow("Full archive, against `zstd -1` without a flush", "backup/archive"),
 		r.figureRow("First backup to a repository, against restic", "backup/first"),
 		r.figureRow("Incremental backup, against restic", "backup/incremental"),
-		r.figureRow("Restore of the archive", "backup/restore/archive"),
-		r.figureRow("Restore from the repository", "backup/restore/repository"),
 		r.figureRow("20 GiB: memory for an archive", "backup/memory/archive"),
 		r.figureRow("20 GiB: memory for a repository", "backup/memory/repository"),
 		r.figureRow("20 GiB: share read to restore one small file", "backup/one file"))

@@ -67,7 +67,7 @@ func benchAreas(src source) []area {
 		{name: "unit", steps: benchmarks("benchmarks", unitDirs, ".", "300ms")},
 		measurements("lab", 1),
 		measurements("ha", busyLabs), // they mostly wait for timers
-		measurements("web", 1),
+		measurements("web", 1), measurements("commands", 1),
 		migration, containers,
 		{name: "backup", steps: benchmarks("backup benchmarks", backupDirs[:1], "^BenchmarkBackup$", "1x")},
 		onDemand(preset("storage")), onDemand(long), onDemand(measurements("stock", 1)),
@@ -82,6 +82,8 @@ func measuredArea(f testFile) string {
 	switch f.name {
 	case "measure", "measure_address", "measure_ceph", "measure_outage", "measure_scenarios":
 		return "ha"
+	case "measure_commands", "measure_drain":
+		return "commands"
 	case "measure_migration":
 		return "migration"
 	case "measure_targets":

@@ -194,7 +194,7 @@ func TestWrongTiersAndAreasAreRefusedWithTheChoices(t *testing.T) {
 	src := repository(t)
 	for line, want := range map[string]string{
 		"full ha cpeh": `unknown area "cpeh": use one or more of unit,sim,cluster,`,
-		"bench ceph":   `unknown area "ceph": use one or more of unit,lab,ha,web,migration,containers,backup`,
+		"bench ceph":   `unknown area "ceph": use one or more of unit,lab,ha,web,commands,migration,containers,backup`,
 		"test ceph":    "use make test-full AREA=ceph",
 		"all":          tierNames,
 	} {

@@ -152,16 +152,15 @@ func (p *target) verify() {
 }
 
 // restore checks that the latest backup equals the disk.
-func (p *target) restore(kind string) {
+func (p *target) restore() {
 	path := filepath.Join(p.b.TempDir(), "restored.raw")
 	run(p.b, "qemu-img", "create", "-f", "raw", path, fmt.Sprint(p.disk.sizeMiB, "M"))
-	took := p.measure("restore", func() error {
+	p.measure("restore", func() error {
 		return p.engine.Restore(p.b.Context(), p.at, p.latest.Info.Name, backup.RestoreRequest{
 			Volumes: map[string]backup.Volume{device: {Path: path, Format: "raw"}},
 		})
 	})
 	run(p.b, "cmp", path, p.disk.raw)
-	figure.Time("backup/restore/"+kind, took).Report(p.b)
 }
 
 func (p *target) compareWithZstd() {
@@ -174,7 +173,7 @@ func (p *target) compareWithZstd() {
 		testutil.Must(b, os.Remove(compressed))
 		ours = append(ours, p.full())
 	}
-	p.restore("archive")
+	p.restore()
 	b.ReportMetric(float64(p.latest.Stored)/mib, "sauh-MiB")
 	figure.Times("backup/archive", ours).Lowest().Against(figure.MS(slices.Min(theirs))).
 		AtMost(maxTimesZstd).Report(b)
@@ -194,7 +193,7 @@ func (p *target) compareWithRestic() {
 		ours = append(ours, p.incremental())
 		theirs = append(theirs, timed(restic))
 	}
-	p.restore("repository")
+	p.restore()
 	b.ReportMetric(float64(p.latest.Read)/mib, "read-MiB")
 	b.ReportMetric(float64(p.latest.Stored)/mib, "stored-MiB")
 	figure.Times("backup/incremental", ours).Lowest().Against(figure.MS(slices.Min(theirs))).

@@ -205,8 +205,8 @@ func awaitCompletion(events <-chan qmp.Event) error {
 		case strings.Contains(data, "completed"):
 			return nil
 		case strings.Contains(data, "failed"):
-			return errors.New("the migration through SSH failed")
+			return errors.New("the bare migration failed")
 		}
 	}
-	return errors.New("the migration through SSH did not complete")
+	return errors.New("the bare migration did not complete")
 }
