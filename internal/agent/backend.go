@@ -207,6 +207,8 @@ func (m *Member) clusterRoles() server.ClusterRoles {
 		}),
 		Peers:          m.Peers,
 		Events:         m.Events,
+		Audit:          m.Audit,
+		TaskCopies:     m.TaskCopies,
 		Measurements:   m.Metrics,
 		Notifications:  m.Notifications,
 		ClusterAddress: m.ClusterAddress,

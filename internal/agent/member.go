@@ -28,6 +28,7 @@ import (
 	"sauh.dev/sauh/internal/agent/backup/restore"
 	"sauh.dev/sauh/internal/agent/backup/vzdump"
 	"sauh.dev/sauh/internal/agent/cluster/accounts"
+	"sauh.dev/sauh/internal/agent/cluster/audittrail"
 	"sauh.dev/sauh/internal/agent/cluster/clusteraddress"
 	"sauh.dev/sauh/internal/agent/cluster/guestnet"
 	"sauh.dev/sauh/internal/agent/cluster/images"
@@ -111,7 +112,7 @@ type base struct {
 	Log        *slog.Logger
 	Ctx        context.Context //nolint:containedctx // cancelled when the member is closed
 	Store      membership.Store
-	Hybrid     *hybrid.Store // the same value as Store, or nil in tests with an in-memory store
+	Hybrid     *hybrid.Store // what Store writes to, or nil in tests with an in-memory store
 	CustomCert *certs.Custom
 
 	WorkerWake  chan struct{} // wakes the HA worker after a local change
@@ -139,6 +140,8 @@ type protocolLayer struct {
 // clusterLayer is the state that all nodes share: members, storages, networks and users.
 type clusterLayer struct {
 	protocolLayer
+	Audit       *audittrail.Trail
+	TaskCopies  *tasklog.Copies
 	Roster      state.Roster
 	Guests      state.Guests
 	Peers       *peer.Client
@@ -453,9 +456,7 @@ func (a *Agent) startWork(m *Member) {
 	m.Routines.Go(func() { m.Bridges.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Verdicts.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Readdress.Run(m.Ctx) })
-	m.Routines.Go(tasklog.New(tasklog.Deps{
-		Node: m.Name, Log: m.Log, Store: m.Store, Cache: m.Cache, Tasks: a.Tasks,
-	}).Runner(m.Ctx))
+	m.StartRecording()
 	m.MountConfig(a)
 	m.Heartbeats.Start(m.Ctx, a.BootID, a.Opts.Paths.State, m.addresses)
 	m.Routines.Go(func() { m.Notifications.Run(m.Ctx) }) // after the heartbeat service, which loads the stored alarms
@@ -470,6 +471,15 @@ func (a *Agent) startWork(m *Member) {
 		m.ContainerVolumes.RecoverMounts(m.Ctx, m.Log)
 		m.Power.StartOnBoot(m.Ctx)
 	})
+}
+
+// StartRecording starts to write this node's requests, task events and task logs to the store.
+func (m *Member) StartRecording() {
+	events := tasklog.New(m.TaskCopies.Deps)
+	events.Changed = m.TaskCopies.Wake
+	m.Routines.Go(events.Runner(m.Ctx))
+	m.Routines.Go(m.TaskCopies.Runner(m.Ctx))
+	m.Routines.Go(func() { m.Audit.Run(m.Ctx) })
 }
 
 // MountConfig mounts the configuration on the directories that agent.json selects.

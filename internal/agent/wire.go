@@ -9,6 +9,7 @@ import (
 	"uuid"
 
 	"sauh.dev/sauh/internal/agent/cluster/accounts"
+	"sauh.dev/sauh/internal/agent/cluster/audittrail"
 	"sauh.dev/sauh/internal/agent/cluster/clusteraddress"
 	"sauh.dev/sauh/internal/agent/cluster/guestnet"
 	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
@@ -23,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/snippets"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/cluster/tasklog"
 	"sauh.dev/sauh/internal/agent/cluster/voting"
 	"sauh.dev/sauh/internal/agent/guests/lifecycle"
 	"sauh.dev/sauh/internal/agent/guests/membership"
@@ -40,6 +42,7 @@ import (
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
@@ -66,6 +69,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, timings lease.Params) {
 
 	// The store and the cluster state.
 	m.nodeLayer.wireNode(a, timings)
+	m.clusterLayer.wireAudit(a)
 	m.clusterLayer.wireState(m, a, timings)
 	m.Arbiters = new(arbiter.Guests)
 	m.guestLayer.wireLocks(m, a)
@@ -168,6 +172,28 @@ func (l *protocolLayer) wireDiskOps(up *Member, a *Agent) {
 			},
 		}),
 	}
+}
+
+// wireAudit puts the audit trail between the store and all later components. The lease, which is wired earlier, keeps
+// writing to the store itself.
+func (l *clusterLayer) wireAudit(a *Agent) {
+	l.Audit = audittrail.New(audittrail.Deps{
+		Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Limit: audittrail.LimitFor(a.Cfg.StoreQuotaMiB),
+		Users: func() (*access.Database, error) { return l.Accounts.AccessDB() },
+	})
+	l.Store = auditedStore{l.Store, l.Audit}
+	l.TaskCopies = tasklog.NewCopies(
+		tasklog.Deps{Node: l.Name, Log: l.Log, Store: l.Store, Cache: l.Cache, Tasks: a.Tasks},
+		l.Liveness.Online, a.Cfg.StoreQuotaMiB)
+}
+
+type auditedStore struct {
+	membership.Store
+	trail *audittrail.Trail
+}
+
+func (s auditedStore) Txn(ctx context.Context, t store.Txn) (int64, error) {
+	return s.trail.Txn(ctx, t)
 }
 
 // wireState creates the member list, the peer client, the storages, snippets, quotas and sessions.

@@ -28,6 +28,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/cluster/store/mem"
+	"sauh.dev/sauh/internal/core/audit"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
@@ -70,15 +71,22 @@ func (s *Store) Txn(ctx context.Context, t store.Txn) (int64, error) {
 	before := s.beforeTxn
 	s.mu.Unlock()
 	if holds := len(t.Then) == 1 && strings.HasPrefix(t.Then[0].Key, model.StorageUsePrefix); before != nil && !holds {
-		if err := before(t); err != nil {
+		if err := before(withoutAudit(t)); err != nil {
 			return 0, err
 		}
 	}
 	return s.Store.Txn(ctx, t)
 }
 
+func withoutAudit(t store.Txn) store.Txn {
+	if n := len(t.Then); n > 0 && strings.HasPrefix(t.Then[n-1].Key, audit.Prefix) {
+		t.If, t.Then = t.If[:len(t.If)-1], t.Then[:n-1]
+	}
+	return t
+}
+
 // OnTxn calls f before each transaction, except those that only record which storages are in use
-// (storages.Service.Hold).
+// (storages.Service.Hold). f does not see the transaction's entry in the audit trail.
 func (s *Store) OnTxn(f func(store.Txn) error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -358,7 +366,7 @@ func (n *Node) Get(key string) string {
 	return string(kv.Value)
 }
 
-// dump is the store's content and its members.
+// dump is the store's content, without the audit trail, and its members.
 type dump struct {
 	Keys    map[string]string
 	Members []etcd.Member
@@ -370,7 +378,9 @@ func (n *Node) Dump() dump {
 	testutil.Must(n.T, err)
 	d := dump{Keys: map[string]string{}}
 	for _, kv := range kvs {
-		d.Keys[kv.Key] = string(kv.Value)
+		if !strings.HasPrefix(kv.Key, audit.Prefix) {
+			d.Keys[kv.Key] = string(kv.Value)
+		}
 	}
 	d.Members, err = n.Store.Members(n.T.Context())
 	testutil.Must(n.T, err)

@@ -22,7 +22,8 @@ func (rt *Route) LogsValue(name string) bool {
 	return !p.secret && !slices.Contains([]string{"comment", "description", "notes"}, name)
 }
 
-// Audit logs the user, the request and its result. Only streaming GET routes call it; the server logs all changes.
+// Audit logs the user, the request and its result, and adds them to the audit trail. Only streaming GET routes call it;
+// the server logs all changes.
 func (c *Call) Audit(r *http.Request, err error) {
 	result := "OK"
 	if err != nil {
@@ -30,6 +31,7 @@ func (c *Call) Audit(r *http.Request, err error) {
 	}
 	c.server.log.Info("audit", "user", c.auditUser(err), "from", c.From, "method", r.Method, "path",
 		limits.Shorten(r.URL.Path), "result", result, slog.GroupAttrs("with", c.LogAttrs...))
+	c.record(r, err)
 }
 
 // auditUser returns the user to log, or "" if the client presented no valid credentials.

@@ -7,9 +7,11 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/audit"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/schema"
 )
@@ -32,6 +34,12 @@ type Call struct {
 	server     *Server
 	release    func() // releases the slot that Limiter.Hold took; nil for none
 	warnings   []string
+
+	// For the audit trail.
+	route    *Route // nil until the request is executed on this node
+	began    time.Time
+	recorded atomic.Bool     // a change that the request made is in the trail
+	changed  []audit.Subject // see WithOldValues
 }
 
 // Route is one method of one path.
@@ -52,6 +60,7 @@ type Route struct {
 	timeout time.Duration
 	// limiter is nil unless a guest controls the size of the response; see WithLimiter.
 	limiter *Limiter
+	standIn func(ctx context.Context, vars map[string]string) bool // see WithStandIn
 	do      func(ctx context.Context, c *Call) (any, error)
 	// Stream, if set, replaces the handler and writes the response itself. It returns an error only if it wrote
 	// nothing.
@@ -121,6 +130,13 @@ func OnNode(pattern string, do Handler, params ...Param) Route {
 // AllowReadOnly marks a route as available while the node refuses changes.
 func AllowReadOnly(rt Route) Route {
 	rt.allowReadOnly = true
+	return rt
+}
+
+// WithStandIn lets the receiving node answer a route for another node if can, which gets the variables of the path,
+// returns true. [Call.Node] is then the other node.
+func WithStandIn(rt Route, can func(ctx context.Context, vars map[string]string) bool) Route {
+	rt.standIn = can
 	return rt
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/audit"
 	"sauh.dev/sauh/internal/core/limits"
 )
 
@@ -53,6 +54,8 @@ type Config struct {
 	SessionCookie string
 	// AwaitWrites waits until this node's reads reflect its writes. It may be nil.
 	AwaitWrites func(ctx context.Context)
+	// Trail receives the requests that change something. It is nil on a node that is not a member.
+	Trail Recorder
 	// Logger receives the audit log and server errors.
 	Logger *slog.Logger
 	// Local reports whether a request came over root's Unix socket. If nil, the mark of [WithLocal] decides.
@@ -183,8 +186,12 @@ func (s *Server) handle(w http.ResponseWriter, r *http.Request, path []string, c
 	if !rt.FileBody && (r.ContentLength > MaxBody || bufferBody(w, r) > MaxBody) { // before it is forwarded
 		return bodyTooLarge()
 	}
+	node := s.members.LocalName(vars["node"])
 	if rt.onNode {
-		if target, remote, err := s.remote(r, vars["node"]); err != nil || remote {
+		target, remote, err := s.remote(r, vars["node"])
+		if remote && rt.standIn != nil && rt.standIn(r.Context(), vars) {
+			node = target
+		} else if err != nil || remote {
 			return s.forwardOr(w, r, c, target, rt.timeout, err)
 		}
 	}
@@ -197,16 +204,18 @@ func (s *Server) handle(w http.ResponseWriter, r *http.Request, path []string, c
 	if err != nil {
 		return err
 	}
-	c.Args, c.Node, c.LogAttrs = a, s.members.LocalName(vars["node"]), rt.auditAttrs(a, vars)
+	c.Args, c.Node, c.LogAttrs = a, node, rt.auditAttrs(a, vars)
 	c.Kind, _ = guestKind(rt.segments)
 	return s.execute(w, r, rt, c)
 }
 
 // execute authorizes and validates c, and runs its handler.
 func (s *Server) execute(w http.ResponseWriter, r *http.Request, rt *Route, c *Call) error {
+	c.route, c.began = rt, time.Now()
 	if err := rt.allow(c); err != nil {
 		return err
 	}
+	*r = *r.WithContext(audit.WithActor(r.Context(), c.actor(r)))
 	if c.Caller != nil { // in place, because a handler that refuses a file marks r.Body as read
 		*r = *r.WithContext(api.WithUser(r.Context(), c.Caller.ID()))
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/server/audit"
+	"sauh.dev/sauh/internal/api/server/task"
 )
 
 // Backend is the agent (the per-node daemon) as the server sees it. It has one field per role, an interface for one
@@ -136,6 +138,8 @@ type ClusterRoles struct {
 	Options        api.DatacenterOptions
 	Peers          api.Peers
 	Events         api.Events
+	Audit          audit.Trail
+	TaskCopies     task.Copies
 	Measurements   api.Measurements
 	Notifications  api.Notifications // also reports failing targets to `sauh doctor`
 	ClusterAddress api.ClusterAddress

@@ -31,6 +31,7 @@ POST /sauh/cluster/join
 POST /sauh/cluster/leave
 POST /sauh/cluster/destroy
 POST /sauh/cluster/backup
+POST /sauh/support-bundle
 POST /sauh/nodes/{node}/backup/extract
 GET /sauh/cluster/recover
 POST /sauh/cluster/recover
@@ -130,6 +131,7 @@ func generalChecks() map[string]access.Check {
 		// it changes every node's firewall
 		"PUT /sauh/nodes/{node}/addresses":    needs("/", "Sys.Modify"),
 		"PUT /sauh/cluster/addresses":         needs("/", "Sys.Modify"),
+		"GET /sauh/audit":                     access.LoggedIn{}, // and audit.Record.For
 		"GET /sauh/tasks":                     access.LoggedIn{}, // and visibleTasks
 		"GET /sauh/nodes/{node}/tasks":        access.LoggedIn{}, // and visibleTasks
 		"GET /sauh/nodes/{node}/tasks/{upid}": access.LoggedIn{}, // and checkUPID

@@ -39,6 +39,7 @@ GET /nodes/{node}/tasks/{upid}/status
 GET /nodes/{node}/tasks/{upid}/log
 DELETE /nodes/{node}/tasks/{upid}
 GET /storage
+GET /sauh/audit
 GET /sauh/coverage
 GET /sauh/events
 GET /sauh/guests

@@ -8,6 +8,7 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/api/server/access"
 	"sauh.dev/sauh/internal/api/server/acme"
+	"sauh.dev/sauh/internal/api/server/audit"
 	"sauh.dev/sauh/internal/api/server/backup"
 	"sauh.dev/sauh/internal/api/server/bulk"
 	"sauh.dev/sauh/internal/api/server/ceph"
@@ -66,7 +67,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		inventory.NewResources(b.Cluster, b.Access, b.Guests, b.Storages, b.HA, s.members,
 			s.sdnStatus.Resources).Routes(),
 		node.NewStatus(b.Cluster).Routes(),
-		task.New(b.Tasks, b.Cluster, s.members).Routes(),
+		task.New(b.Tasks, b.TaskCopies, b.Cluster, s.members).Routes(),
 		[]rest.Route{rest.Handle("GET /sauh/coverage", rest.ServeCoverage)},
 	)
 
@@ -75,7 +76,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		unsupported.Routes(), indexRoutes(),
 	)
 	for _, rt := range memberOnly {
-		routes = append(routes, rest.MemberOnly(rest.WaitForGuestLock(rt, b.Locks)))
+		routes = append(routes, rest.MemberOnly(rest.WaitForGuestLock(rest.WithOldValues(rt), b.Locks)))
 	}
 	return rest.NewTable(routes, ownChecks(), conditions()), s.spice
 }
@@ -160,6 +161,7 @@ func adminRoutes(b Backend, s shared, opts Options) []rest.Route {
 		node.RenewalRoutes(b.Certificates),
 		cluster.NewOptions(b.Options).Routes(),
 		cluster.NewEvents(b.Events, opts.StreamTimeout).Routes(),
+		audit.New(b.Audit, b.TaskCopies, b.Cluster).Routes(),
 		node.NewHost(b.HostSettings, b.NodeDisks).Routes(),
 		node.NewNetwork(b.HostSettings, b.Network, b.Networks).Routes(),
 		node.NewAddresses(b.NodeAddresses).Routes(),

@@ -61,6 +61,7 @@ func New(b Backend, opts Options) http.Handler {
 		ReadOnly:     b.ReadOnly,
 		NotMember:    b.NotMember,
 		AwaitWrites:  b.AwaitWrites,
+		Trail:        b.Audit,
 		Logger:       opts.Logger,
 		Local:        opts.Local,
 		WriteTimeout: opts.StreamTimeout,

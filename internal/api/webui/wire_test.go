@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/audit"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rollout"
@@ -61,6 +62,7 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.TaskList{},
 		api.LogLine{},
 		api.Launched{},
+		audit.Entry{},
 		model.Task{},
 		rollout.Update{},
 		rollout.UpdatePlan{},

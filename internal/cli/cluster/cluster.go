@@ -26,7 +26,7 @@ import (
 func Commands(env *command.Env, local Examiner) []*cobra.Command {
 	return []*cobra.Command{
 		clusterCommand(env), witnessCommand(env), nodeCommand(env), configCommand(env), taskCommand(env),
-		eventCommand(env),
+		eventCommand(env), auditCommand(env), supportBundleCommand(env),
 		acmeCommand(env), doctorCommand(env, local), apiCommand(env),
 	}
 }

@@ -99,6 +99,15 @@ func limitSources() [][2]string {
 		{"Output of a notification template", "{core/handlebars.MaxOutput bytes}; loops and helpers count too"},
 		{"Settings in one section of a file", "{core/limits.MaxSettings}"},
 		{"Store database", "{cluster/store/etcd.quotaBytes bytes} by default"},
+		{
+			"Audit trail",
+			"{agent/cluster/audittrail.MaxBytes bytes}, and less in a small store; older entries are deleted",
+		},
+		{"Changes in one entry of the audit trail", "{core/audit.MaxChangeBytes bytes}; further ones are counted"},
+		{
+			"Copies of task logs", "{agent/cluster/tasklog.maxCopiesBytes bytes}, " +
+				"and {agent/cluster/tasklog.maxCopyBytes bytes} of each log; older ones are deleted",
+		},
 		{"Configuration backup", "{api/server/cluster.maxBackup bytes}"},
 		{"Voting nodes", "{core/voters.Max}"},
 		{"Storages", "{core/limits.MaxStorages}"},

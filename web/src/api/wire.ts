@@ -55,6 +55,12 @@ export interface Certificate {
   own?: boolean;
 }
 
+export interface Change {
+  key: string;
+  old?: string;
+  new?: string;
+}
+
 export interface Clock {
   kept: boolean;
   by: string;
@@ -123,6 +129,21 @@ export interface Disk {
   took_ns?: number;
   total?: number;
   available?: number;
+}
+
+export interface Entry {
+  id: string;
+  time: number;
+  node: string;
+  user?: string;
+  from?: string;
+  request?: string;
+  task?: string;
+  result?: string;
+  vmid?: number;
+  params?: Record<string, string>;
+  subjects?: Subject[];
+  omitted?: number;
 }
 
 export interface Examination {
@@ -924,6 +945,14 @@ export interface StoreStatus {
   size: number;
   in_use: number;
   quota: number;
+}
+
+export interface Subject {
+  file: string;
+  section?: string;
+  vmid?: number;
+  action: string;
+  changes?: Change[];
 }
 
 export interface SyncState {

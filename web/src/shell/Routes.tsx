@@ -6,6 +6,7 @@ import { NotFound, Page } from "@/ui";
 
 const AccessPage = lazy(() => import("@/features/access/AccessPage"));
 const AccountPage = lazy(() => import("@/features/access/AccountPage"));
+const AuditPage = lazy(() => import("@/features/audit/AuditPage"));
 const BackupsPage = lazy(() => import("@/features/backup/BackupsPage"));
 const CephPage = lazy(() => import("@/features/ceph/CephPage"));
 const FirewallPage = lazy(() => import("@/features/firewall/FirewallPage"));
@@ -59,6 +60,7 @@ export function Routes() {
       <Route path="/account">{() => <AccountPage />}</Route>
       <Route path="/notifications">{() => <NotificationsPage />}</Route>
       <Route path="/settings/:tab?">{({ tab }) => <SettingsPage tab={tab} />}</Route>
+      <Route path="/audit">{() => <AuditPage />}</Route>
       <Route path="/tasks">{() => <TasksPage />}</Route>
       <Route path="/tasks/:upid">{({ upid }) => <TaskPage upid={decode(upid)} />}</Route>
       <Route>

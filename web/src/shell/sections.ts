@@ -7,6 +7,7 @@ import {
   IconDeviceDesktop,
   IconDisc,
   IconHeartRateMonitor,
+  IconHistory,
   IconLayoutDashboard,
   IconListDetails,
   IconNetwork,
@@ -45,6 +46,7 @@ export function useSections(): Section[] {
     [audit, "/firewall", t("Firewall"), IconWall],
     [audit || access, "/access", t("Access"), IconUsers],
     [true, "/tasks", t("Tasks"), IconListDetails],
+    [audit, "/audit", t("Audit trail"), IconHistory],
     [can("/mapping/notifications", "Mapping.Audit"), "/notifications", t("Notifications"), IconBell],
     [audit, "/settings", t("Settings"), IconSettings],
   ];

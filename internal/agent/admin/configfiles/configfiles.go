@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/audit"
 	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -29,6 +30,14 @@ import (
 
 // writeTimeout bounds a change that is written as a file, because a process that waits in close(2) cannot cancel it.
 const writeTimeout = 10 * time.Second
+
+// writeContext bounds a write to a file, and attributes it to root, who alone can write these files.
+func writeContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	if audit.ActorOf(ctx).User == "" {
+		ctx = audit.WithActor(ctx, audit.Actor{User: access.Root, From: audit.FromFile})
+	}
+	return context.WithTimeout(ctx, writeTimeout)
+}
 
 // Deps are the dependencies of [Service].
 type Deps struct {
@@ -83,7 +92,7 @@ func kindAt(path string) model.GuestKind { return model.KindOfKey(model.ConfigPr
 
 // Put implements configfs.Changer.
 func (c *Service) Put(ctx context.Context, path string, data []byte, ifRevision int64) (revision int64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	ctx, cancel := writeContext(ctx)
 	defer cancel()
 	defer func() { c.audit(err, "PUT", path) }()
 	if strings.ContainsFunc(path, unicode.IsControl) {
@@ -112,7 +121,7 @@ func (c *Service) Put(ctx context.Context, path string, data []byte, ifRevision 
 
 // Delete implements configfs.Changer.
 func (c *Service) Delete(ctx context.Context, path string, ifRevision int64) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	ctx, cancel := writeContext(ctx)
 	defer cancel()
 	defer func() { c.audit(err, "DELETE", path) }()
 	if err := c.Writable(); err != nil {
@@ -164,7 +173,7 @@ func (c *Service) Rename(ctx context.Context, from, to string) error {
 }
 
 func (c *Service) moveGuest(ctx context.Context, node string, change provision.FileChange) error {
-	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	ctx, cancel := writeContext(ctx)
 	defer cancel()
 	if err := c.Writable(); err != nil {
 		return err

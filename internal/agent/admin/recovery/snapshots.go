@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/audit"
 	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/rollout"
@@ -123,7 +124,7 @@ func (s Snapshots) Run(ctx context.Context, current func() dump.Dump, urgent <-c
 	}
 }
 
-// version changes when a key that is not transient is written or deleted.
+// version changes when a key is written or deleted that is neither transient nor a log.
 type version struct {
 	keys     int
 	revision int64
@@ -131,7 +132,7 @@ type version struct {
 
 func versionOf(d dump.Dump) (v version) {
 	for _, kv := range d.KVs {
-		if !transient(kv.Key) {
+		if !transient(kv.Key) && !hasPrefix(kv.Key, audit.Prefix, audit.TaskLogPrefix) {
 			v = version{v.keys + 1, max(v.revision, kv.ModRevision)}
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/core/audit"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
 )
@@ -81,6 +82,9 @@ const (
 	maxMemberRequest    = 8 << 20
 )
 
+// actorHeader tells another member to whom the audit trail attributes the changes that a request makes.
+const actorHeader = "Sauh-Actor"
+
 // The requests that a node may send without being a member.
 const (
 	JoinPath       = "join"
@@ -107,7 +111,11 @@ func (p *Client) Handle[Req, Resp any](path string, f func(ctx context.Context, 
 			if err := json.NewDecoder(io.LimitReader(r.Body, limit)).Decode(&req); err != nil {
 				return model.Invalidf("body", "%v", err)
 			}
-			out.Data, err = f(r.Context(), peer, req)
+			var actor audit.Actor
+			if header, err := url.PathUnescape(r.Header.Get(actorHeader)); err == nil && !open {
+				_ = json.Unmarshal([]byte(header), &actor) // an earlier release sends none
+			}
+			out.Data, err = f(audit.WithActor(r.Context(), actor), peer, req)
 			return err
 		}()
 		if err != nil {
@@ -140,6 +148,9 @@ func (p *Client) request[Resp any](ctx context.Context, method, node, path strin
 	hr, err := http.NewRequestWithContext(ctx, method, "https://"+node+"/api2/json/"+path, body)
 	if err != nil {
 		return out.Data, err
+	}
+	if actor := audit.ActorOf(ctx); actor != (audit.Actor{}) {
+		hr.Header.Set(actorHeader, url.PathEscape(string(state.MustJSON(actor))))
 	}
 	resp, err := (&http.Client{Transport: tr}).Do(hr)
 	if errors.Is(err, context.Canceled) {

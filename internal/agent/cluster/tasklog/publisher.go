@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/host/wait"
 )
 
-// Deps are the dependencies of [Publisher].
+// Deps are the dependencies of [Publisher] and [Copies].
 type Deps struct {
 	Node  string
 	Log   *slog.Logger
@@ -27,6 +27,9 @@ type Deps struct {
 // report them. Each record replaces the previous one, so only watchers see all events.
 type Publisher struct {
 	Deps
+
+	// Changed, if not nil, is called when tasks have started or finished.
+	Changed func()
 
 	published map[string]bool // by UPID; true if the end was published, too
 }
@@ -52,6 +55,9 @@ func (n *Publisher) Runner(ctx context.Context) func() {
 			case <-ctx.Done():
 				return
 			case <-n.Tasks.Changes():
+			}
+			if n.Changed != nil {
+				n.Changed()
 			}
 			for !n.publish(ctx) && ctx.Err() == nil {
 				wait.Sleep(ctx, publishInterval)

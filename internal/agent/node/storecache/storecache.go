@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/audit"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/wait"
 )
@@ -130,9 +131,11 @@ func (m *Cache) apply(b store.Batch) {
 }
 
 // isRoutine reports whether an event is one that no subscriber is woken for: the store's own bookkeeping, which
-// accompanies every write, measurements, task events, and the lease renewals that every node sends each second.
+// accompanies every write, measurements, task events and logs, the audit trail, and the lease renewals that every node
+// sends each second.
 func isRoutine(was Snapshot, e store.Event) bool {
-	return hasPrefix(e.Key, model.AppliedPrefix, model.HALoadPrefix, model.TaskPrefix) || isRenewal(was, e)
+	return hasPrefix(e.Key, model.AppliedPrefix, model.HALoadPrefix, model.TaskPrefix, audit.Prefix,
+		audit.TaskLogPrefix) || isRenewal(was, e)
 }
 
 // isRenewal reports whether an event changes only the sequence number of a liveness record. Only onBatch sees such

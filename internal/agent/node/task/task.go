@@ -28,6 +28,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/audit"
 	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
@@ -178,6 +179,7 @@ func (ts *List) Start(
 	if err != nil {
 		return "", err
 	}
+	ctx = audit.WithActor(ctx, audit.ActorOf(reqCtx).InTask(t.UPID()))
 	ts.identify(t)
 	t.Logf("%s %s on node %s", typ, id, ts.node())
 	ts.save(t)

@@ -16,7 +16,7 @@ const (
 	priInfo  = 6
 )
 
-// clusterLog returns the starts and ends of the tasks that the caller may see on all responding nodes, newest first.
+// clusterLog returns the starts and ends of the tasks that the caller may see on all nodes, newest first.
 func (h *Handler) clusterLog(ctx context.Context, c *rest.Call) (any, error) {
 	all, _, err := h.tasksByNode(ctx, c)
 	if err != nil {

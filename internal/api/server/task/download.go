@@ -39,7 +39,7 @@ func (h *Handler) download(w http.ResponseWriter, r *http.Request, c *rest.Call)
 	if err != nil {
 		return err
 	}
-	lines, _, err := h.tasks.TaskLog(r.Context(), t.UPID, 0, 0)
+	lines, _, err := h.of(c).TaskLog(r.Context(), t.UPID, 0, 0)
 	if err != nil {
 		return err
 	}

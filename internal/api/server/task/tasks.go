@@ -19,36 +19,38 @@ import (
 // Handler serves tasks, their logs and the cluster log.
 type Handler struct {
 	tasks   api.Tasks
+	copies  Copies // nil on a node that is not a member
 	cluster api.Cluster
 	members *rest.Members
 }
 
 // New returns a handler that uses the given dependencies.
-func New(tasks api.Tasks, cluster api.Cluster, members *rest.Members) *Handler {
-	return &Handler{tasks: tasks, cluster: cluster, members: members}
+func New(tasks api.Tasks, copies Copies, cluster api.Cluster, members *rest.Members) *Handler {
+	return &Handler{tasks: tasks, copies: copies, cluster: cluster, members: members}
 }
 
 // Routes returns the routes that h serves.
 func (h *Handler) Routes() []rest.Route {
 	return []rest.Route{
-		rest.OnNode("GET /nodes/{node}/tasks", h.taskList, rest.Count("start"), rest.Count("limit"),
+		h.orCopy(false, rest.OnNode("GET /nodes/{node}/tasks", h.taskList, rest.Count("start"), rest.Count("limit"),
 			rest.Flag("errors"), rest.VMID(), rest.Text("typefilter"), rest.Text("statusfilter"),
 			rest.Text("userfilter"), rest.Count("since"), rest.Count("until"),
-			rest.OneOf("source", "archive", "active", "all")),
+			rest.OneOf("source", "archive", "active", "all"))),
 		rest.MemberOnly(rest.Handle("GET /cluster/tasks", h.clusterTasks)),
 		rest.MemberOnly(rest.Handle("GET /cluster/log", h.clusterLog, rest.Integer("max", 1, math.MaxInt64))),
-		rest.OnNode("GET /nodes/{node}/tasks/{upid}/status", h.taskStatus),
-		h.logRoute(),
+		h.orCopy(true, rest.OnNode("GET /nodes/{node}/tasks/{upid}/status", h.taskStatus)),
+		h.orCopy(false, h.logRoute()),
 		rest.OnNode("DELETE /nodes/{node}/tasks/{upid}", h.taskCancel),
 		rest.MemberOnly(rest.Handle("GET /sauh/tasks", h.allTasks)),
-		rest.OnNode("GET /sauh/nodes/{node}/tasks", func(ctx context.Context, c *rest.Call) (any, error) {
-			tasks, err := h.tasks.ListTasks(ctx)
-			return rest.OrEmpty(visibleTasks(c, c.Node, tasks), err)
-		}),
-		rest.OnNode("GET /sauh/nodes/{node}/tasks/{upid}", func(ctx context.Context, c *rest.Call) (any, error) {
-			return h.task(ctx, c)
-		}),
+		h.orCopy(false, rest.OnNode("GET /sauh/nodes/{node}/tasks", h.nodeTasks)),
+		h.orCopy(true, rest.OnNode("GET /sauh/nodes/{node}/tasks/{upid}",
+			func(ctx context.Context, c *rest.Call) (any, error) { return h.task(ctx, c) })),
 	}
+}
+
+func (h *Handler) nodeTasks(ctx context.Context, c *rest.Call) (any, error) {
+	tasks, err := h.of(c).ListTasks(ctx)
+	return rest.OrEmpty(visibleTasks(c, c.Node, tasks), err)
 }
 
 // defaultLimit is the default page size for tasks and log lines, as in Proxmox VE.
@@ -96,7 +98,7 @@ func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
 				status)
 		}
 	}
-	tasks, err := h.tasks.ListTasks(ctx)
+	tasks, err := h.of(c).ListTasks(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -120,8 +122,8 @@ func (h *Handler) taskList(ctx context.Context, c *rest.Call) (any, error) {
 	return rest.WithTotal(rows, total), nil
 }
 
-// tasksByNode returns the tasks that the caller may see on each responding node, and the online nodes that did not
-// respond.
+// tasksByNode returns the tasks that the caller may see on each node, and the online nodes that did not respond. Those
+// of offline nodes are copies.
 func (h *Handler) tasksByNode(
 	ctx context.Context, c *rest.Call,
 ) (all map[string][]model.Task, unresponsive []string, err error) {
@@ -139,6 +141,12 @@ func (h *Handler) tasksByNode(
 			continue
 		}
 		all[node] = visibleTasks(c, node, tasks)
+	}
+	for _, n := range st.Nodes {
+		if !n.Online && n.Name != st.Local {
+			tasks, _ := h.copies.Of(n.Name).ListTasks(ctx) // copies are in memory
+			all[n.Name] = visibleTasks(c, n.Name, tasks)
+		}
 	}
 	return all, unresponsive, nil
 }
@@ -169,7 +177,7 @@ func (h *Handler) allTasks(ctx context.Context, c *rest.Call) (any, error) {
 // maxTasksPerNode bounds each node's tasks in the cluster's list, roughly as in Proxmox VE.
 const maxTasksPerNode = 25
 
-// clusterTasks returns the newest tasks that the caller may see on all responding nodes.
+// clusterTasks returns the newest tasks that the caller may see on all nodes.
 func (h *Handler) clusterTasks(ctx context.Context, c *rest.Call) (any, error) {
 	all, _, err := h.tasksByNode(ctx, c)
 	if err != nil {
@@ -254,7 +262,7 @@ func (h *Handler) task(ctx context.Context, c *rest.Call) (model.Task, error) {
 	if err != nil {
 		return model.Task{}, err
 	}
-	t, err := h.tasks.Task(ctx, upid)
+	t, err := h.of(c).Task(ctx, upid)
 	if errors.Is(err, model.ErrNotFound) {
 		return t, noTask()
 	}
@@ -281,7 +289,7 @@ func (h *Handler) taskLog(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	start, limit := int(c.Args.Int("start", 0)), int(c.Args.Int("limit", defaultLimit))
-	lines, total, err := h.tasks.TaskLog(ctx, upid, start, limit)
+	lines, total, err := h.of(c).TaskLog(ctx, upid, start, limit)
 	if errors.Is(err, model.ErrNotFound) {
 		return nil, noTask()
 	}

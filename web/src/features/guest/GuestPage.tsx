@@ -9,6 +9,7 @@ import { GuestButtons } from "./GuestActions";
 import { useLiveGuest } from "./status";
 import { Summary } from "./Summary";
 
+const AuditTrail = lazy(() => import("@/features/audit/AuditTrail"));
 const CloudInitTab = lazy(() => import("@/features/hardware/CloudInitTab"));
 const ConsoleTab = lazy(() => import("@/features/console/ConsoleTab"));
 const DnsTab = lazy(() => import("@/features/hardware/container/DnsTab"));
@@ -123,6 +124,7 @@ function Content({ listed, tab }: { listed: Guest; tab?: string }) {
           { id: "forwards", label: t("Port forwards"), content: <GuestForwardsTab guest={guest} />, hidden: template },
           { id: "firewall", label: t("Firewall"), content: <GuestFirewallTab guest={guest} /> },
           { id: "tasks", label: t("Tasks"), content: <TaskHistory vmid={guest.vmid} /> },
+          { id: "audit", label: t("Audit trail"), content: <AuditTrail vmid={guest.vmid} /> },
           {
             id: "permissions",
             label: t("Permissions"),

@@ -1,7 +1,7 @@
 import { Button, Group } from "@mantine/core";
 import { IconServer2 } from "@tabler/icons-react";
 
-import { useCan, useClusterStatus, useHaNodes, useResources } from "@/api";
+import { useCan, useClusterStatus, useHaNodes, useIsRoot, useResources } from "@/api";
 import { t } from "@/i18n";
 import {
   AddButton,
@@ -21,6 +21,7 @@ import {
 } from "@/ui";
 
 import AddNodeDialog from "./AddNodeDialog";
+import { openSupportBundle } from "./supportBundle";
 import UpdateDialog from "./UpdateDialog";
 import { isUnfinished, UpdateProgress, useMayUpdate, useUpdate } from "./UpdateProgress";
 
@@ -45,11 +46,17 @@ export default function NodesPage() {
       {t("Update cluster")}
     </Button>
   );
+  const bundle = useIsRoot() && (
+    <Button variant="default" onClick={openSupportBundle}>
+      {t("Support bundle")}
+    </Button>
+  );
   return (
     <Page
       title={t("Nodes")}
       actions={
         <>
+          {bundle}
           {update}
           {add}
         </>

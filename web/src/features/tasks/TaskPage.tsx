@@ -21,7 +21,7 @@ import {
 
 import { taskTitle } from "./names";
 import { TaskLog } from "./TaskLog";
-import { TaskObject, TaskStatus } from "./TaskTable";
+import { TaskObject, TaskStatus, useTasks } from "./TaskTable";
 
 const MigrationProgress = lazy(() => import("@/features/migration/MigrationProgress"));
 
@@ -69,7 +69,10 @@ function Details({ task }: { task: Task }) {
 
 export default function TaskPage({ upid }: { upid: string }) {
   const query = useGet<Task>(taskPath(upid));
-  const task = query.data;
+  // A node that is down cannot report an unfinished task, but the list has what was last known of it.
+  const listed = useTasks().data?.tasks?.find((one) => one.upid === upid);
+  const lastKnown = query.isError ? listed : undefined;
+  const task = lastKnown ?? query.data;
   const mayCancel = useMayCancel(task);
   const title = taskTitle(parseUpid(upid)) || t("Task");
   const cancel = () =>
@@ -93,7 +96,11 @@ export default function TaskPage({ upid }: { upid: string }) {
         )
       }
     >
-      <Loaded query={query}>{(loaded) => <Details task={loaded} />}</Loaded>
+      {lastKnown ? (
+        <Details task={lastKnown} />
+      ) : (
+        <Loaded query={query}>{(loaded) => <Details task={loaded} />}</Loaded>
+      )}
     </Page>
   );
 }

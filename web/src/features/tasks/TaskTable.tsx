@@ -26,6 +26,7 @@ export function useTasks() {
 
 export function TaskStatus({ task }: { task: Task }) {
   if (task.exitstatus?.includes("cancelled by the user")) return <Status tone="neutral">{t("Cancelled")}</Status>;
+  if (task.exitstatus?.startsWith("unknown:")) return <Status tone="neutral">{t("Unknown")}</Status>;
   return {
     running: <Status tone="info">{t("In progress")}</Status>,
     ok: <Status tone="good">{t("Succeeded")}</Status>,

@@ -1,1 +1,0 @@
-export{t as default}from"./AddNodeDialog-hZjzH1O0.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./AuditTrail-5ykFqs2U.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./HaResourceDialog-D5NjaX4u.js";

@@ -1,0 +1,1 @@
+import{J as e}from"./vendor-B0jkePm4.js";var t=e(`outline`,`heartbeat`,`Heartbeat`,[[`path`,{d:`M19.5 13.572l-7.5 7.428l-2.896 -2.868m-6.117 -8.104a5 5 0 0 1 9.013 -3.022a5 5 0 1 1 7.5 6.572`,key:`svg-0`}],[`path`,{d:`M3 13h2l2 3l2 -6l1 3h3`,key:`svg-1`}]]);export{t};

@@ -1,0 +1,1 @@
+import{J as e}from"./vendor-B0jkePm4.js";var t=e(`outline`,`power`,`Power`,[[`path`,{d:`M7 6a7.75 7.75 0 1 0 10 0`,key:`svg-0`}],[`path`,{d:`M12 4l0 8`,key:`svg-1`}]]);export{t};

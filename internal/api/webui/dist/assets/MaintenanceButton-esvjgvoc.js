@@ -1,1 +1,0 @@
-export{t as default}from"./MaintenanceButton-Bl_fruJ1.js";

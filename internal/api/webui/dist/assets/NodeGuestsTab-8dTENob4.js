@@ -1,1 +1,0 @@
-import{t}from"./GuestList-DIn3fffw.js";import{jn as e}from"./vendor-C1dswW3Z.js";var n=e();function r({node:e}){return n.jsx(t,{node:e})}export{r as default};

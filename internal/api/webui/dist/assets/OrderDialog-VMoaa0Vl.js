@@ -1,1 +1,0 @@
-export{t as default}from"./OrderDialog-aJ3h9ns2.js";

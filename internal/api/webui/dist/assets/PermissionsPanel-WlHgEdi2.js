@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel-DKZA84-n.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./ReplicaFailovers-AW2Q-tsB.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./ReplicaFailovers-Dsd2EFkM.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-_TIxzqL8.js";

@@ -1,1 +1,0 @@
-import{A as e,Zn as n}from"./frame-CtTXJgt5.js";import{t}from"./TaskHistory-FziWyB2B.js";import{jn as r}from"./vendor-C1dswW3Z.js";var i=r();function a(){return i.jsx(e,{title:n(`Tasks`),children:i.jsx(t,{})})}export{a as default};
