@@ -15,7 +15,7 @@ test("the audit trail shows who changed a guest, and is filtered by guest, user 
   const table = page.getByRole("table", { name: "Audit trail" });
   await expect(table).toContainText("pool: audited");
   await expect(table.getByRole("row", { name: /memory: 64 → 128/ }).first()).toContainText("cipassword: (hidden)");
-  await expect(table.getByRole("row", { name: /audited → edited/ }).first()).toContainText(/root@pam\s*file on/);
+  await expect(table.getByRole("row", { name: /audited → edited/ }).first()).toContainText(/root@pam\s*file on n2/);
   await review(page, "audit");
 
   await page.getByRole("textbox", { name: "Guest" }).fill("185");

@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"strings"
@@ -25,9 +26,17 @@ func requestLine(r *http.Request) string {
 	return r.Method + " " + limits.CutMiddle(strings.TrimPrefix(r.URL.Path, api.Prefix), maxLoggedValue)
 }
 
+// source returns the client's address or, for root's socket, the node on which the command ran.
+func (c *Call) source(r *http.Request) string {
+	if c.From != "local" {
+		return c.From
+	}
+	return "local@" + cmp.Or(r.Header.Get(forwardedHeader), c.server.members.LocalName(""))
+}
+
 // actor returns the cause of the changes that c makes.
 func (c *Call) actor(r *http.Request) audit.Actor {
-	a := audit.Actor{From: c.From, Request: requestLine(r), Recorded: &c.recorded}
+	a := audit.Actor{From: c.source(r), Request: requestLine(r), Recorded: &c.recorded}
 	if c.Caller != nil {
 		a.User = c.Caller.ID()
 	}
@@ -45,7 +54,7 @@ func (c *Call) record(r *http.Request, err error) {
 		c.LoggedIn == "" {
 		return
 	}
-	e := audit.Entry{User: user, From: c.From, Request: requestLine(r), Result: audit.OK, Subjects: c.changed}
+	e := audit.Entry{User: user, From: c.source(r), Request: requestLine(r), Result: audit.OK, Subjects: c.changed}
 	if err != nil {
 		e.Result = audit.Failed
 		if status := AsError(err).status; status == http.StatusForbidden || status == http.StatusUnauthorized {

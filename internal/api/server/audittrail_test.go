@@ -88,7 +88,7 @@ func TestTheAuditTrailSaysWhoChangedWhat(t *testing.T) {
 	all := []string{
 		"joe@pve ADDRESS n1 PUT /nodes/n1/qemu/100/config [{cores 2 4}]",
 		"ann@pve ADDRESS n2 POST /nodes/n2/qemu/102/config [{onboot  1}]",
-		"root@pam file n2 [{name mail post}]",
+		"root@pam file@n1 n2 [{name mail post}]",
 		"joe@pve ADDRESS n1 PUT /nodes/n1/qemu/101/config denied",
 		"ann@pve ADDRESS n1 PUT /nodes/n1/time OK [{timezone UTC Asia/Jakarta}]",
 		"ann@pve ADDRESS n1 POST /nodes/n1/services/chrony/restart OK",

@@ -24,8 +24,8 @@ const (
 // Hidden stands for a value that may be secret, or that the reader may not see.
 const Hidden = "(hidden)"
 
-// FromFile is the source of a change that was written to the mounted configuration.
-const FromFile = "file"
+// FromFile, followed by a node's name, is the source of a change that was written to its mounted configuration.
+const FromFile = "file@"
 
 // The results of a request. Error texts are not recorded, because they can quote a secret.
 const (
@@ -48,7 +48,7 @@ type Entry struct {
 	Node string `json:"node"` // the node that made the change
 	// User is a user or token. It is "" for what Sauh does by itself, and for a request before login.
 	User string `json:"user,omitempty"`
-	// From is the client's address, "local" for root's socket, or FromFile.
+	// From is the client's address, "local@NODE" for root's socket, or "file@NODE".
 	From    string `json:"from,omitempty"`
 	Request string `json:"request,omitempty"` // method and path
 	Task    string `json:"task,omitempty"`    // the UPID of the task that made the change

@@ -31,6 +31,7 @@ func TestChangesAreReportedBySetting(t *testing.T) {
 	}{
 		{vm, "cores: 1\nname: a\n", "name: a\ncores: 1\n", nil},
 		{vm, "cores: 1\n", "cores: 1\nlock: backup\n", nil},
+		{vm, "boot: c\n", "boot: \n", []string{`changed "" 100; boot: c > ""`}},
 		{
 			vm, "#one\n#two\ncores: 1\ncipassword: a\nonboot: 1\n", "#three\ncores: 2\ncipassword: b\nnew-option: x\n",
 			[]string{`changed "" 100; comment: (hidden) > (hidden); cores: 1 > 2; cipassword: (hidden) > (hidden); ` +

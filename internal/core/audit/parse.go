@@ -83,7 +83,10 @@ func (d *document) addOption(line, separator string, p policy) {
 		d.add(otherKey, line, never)
 		return
 	}
-	d.add(key, cmp.Or(value, "1"), p)
+	if separator == " " { // in a section, a flag needs no value
+		value = cmp.Or(value, "1")
+	}
+	d.add(key, cmp.Or(value, `""`), p)
 }
 
 // eachLine passes the lines that are neither blank nor comments to parse.

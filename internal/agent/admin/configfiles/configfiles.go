@@ -32,9 +32,9 @@ import (
 const writeTimeout = 10 * time.Second
 
 // writeContext bounds a write to a file, and attributes it to root, who alone can write these files.
-func writeContext(ctx context.Context) (context.Context, context.CancelFunc) {
+func (c *Service) writeContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	if audit.ActorOf(ctx).User == "" {
-		ctx = audit.WithActor(ctx, audit.Actor{User: access.Root, From: audit.FromFile})
+		ctx = audit.WithActor(ctx, audit.Actor{User: access.Root, From: audit.FromFile + c.Node})
 	}
 	return context.WithTimeout(ctx, writeTimeout)
 }
@@ -92,7 +92,7 @@ func kindAt(path string) model.GuestKind { return model.KindOfKey(model.ConfigPr
 
 // Put implements configfs.Changer.
 func (c *Service) Put(ctx context.Context, path string, data []byte, ifRevision int64) (revision int64, err error) {
-	ctx, cancel := writeContext(ctx)
+	ctx, cancel := c.writeContext(ctx)
 	defer cancel()
 	defer func() { c.audit(err, "PUT", path) }()
 	if strings.ContainsFunc(path, unicode.IsControl) {
@@ -121,7 +121,7 @@ func (c *Service) Put(ctx context.Context, path string, data []byte, ifRevision 
 
 // Delete implements configfs.Changer.
 func (c *Service) Delete(ctx context.Context, path string, ifRevision int64) (err error) {
-	ctx, cancel := writeContext(ctx)
+	ctx, cancel := c.writeContext(ctx)
 	defer cancel()
 	defer func() { c.audit(err, "DELETE", path) }()
 	if err := c.Writable(); err != nil {
@@ -173,7 +173,7 @@ func (c *Service) Rename(ctx context.Context, from, to string) error {
 }
 
 func (c *Service) moveGuest(ctx context.Context, node string, change provision.FileChange) error {
-	ctx, cancel := writeContext(ctx)
+	ctx, cancel := c.writeContext(ctx)
 	defer cancel()
 	if err := c.Writable(); err != nil {
 		return err

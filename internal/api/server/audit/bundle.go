@@ -87,7 +87,7 @@ func (h *Handler) bundle(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	b.wg.Wait()
 
-	now := time.Now().UTC()
+	now := time.Now().UTC().Truncate(time.Second) // tar would round it into the future
 	slices.Sort(b.missing)
 	b.files["README.txt"] = fmt.Sprintf(readme, status.Name, status.Local, now.Format(time.RFC3339))
 	if len(b.missing) > 0 {

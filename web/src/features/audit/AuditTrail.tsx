@@ -18,7 +18,8 @@ function unixTime(date: string, time: string): number | undefined {
   return seconds > 0 ? seconds : undefined;
 }
 
-function source({ from, node }: Entry): string {
+function source(entry: Entry): string {
+  const [from = "", node = entry.node] = entry.from?.split("@") ?? [];
   if (from === "file") return t("file on {{node}}", { node });
   return from && from !== "local" ? from : t("on {{node}}", { node });
 }

@@ -1,1 +1,0 @@
-export{t as default}from"./AddNodeDialog-C1etumUs.js";

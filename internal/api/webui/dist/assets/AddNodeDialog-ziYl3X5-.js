@@ -1,0 +1,1 @@
+export{t as default}from"./AddNodeDialog-qUPF5V0V.js";

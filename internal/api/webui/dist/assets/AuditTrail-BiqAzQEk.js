@@ -1,0 +1,1 @@
+export{t as default}from"./AuditTrail-_p0VqLL8.js";

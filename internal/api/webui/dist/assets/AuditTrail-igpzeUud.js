@@ -1,1 +1,0 @@
-export{t as default}from"./AuditTrail-5ykFqs2U.js";

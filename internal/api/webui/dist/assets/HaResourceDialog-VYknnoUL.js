@@ -1,1 +1,0 @@
-export{t as default}from"./HaResourceDialog-D5NjaX4u.js";

@@ -1,1 +1,0 @@
-export{n as ProgressView,t as default,r as useMigrationTask}from"./MigrationProgress-1SAV4bhW.js";

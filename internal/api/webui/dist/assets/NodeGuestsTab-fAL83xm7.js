@@ -1,1 +1,0 @@
-import{t}from"./GuestList-0w7xubkH.js";import{Mn as e}from"./vendor-B0jkePm4.js";var n=e();function r({node:e}){return n.jsx(t,{node:e})}export{r as default};

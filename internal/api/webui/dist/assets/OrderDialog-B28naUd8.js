@@ -1,1 +1,0 @@
-export{t as default}from"./OrderDialog-CJ6xl-kZ.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-DKZA84-n.js";

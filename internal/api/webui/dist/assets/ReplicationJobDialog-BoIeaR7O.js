@@ -1,0 +1,1 @@
+export{t as EditJobDialog,n as default}from"./ReplicationJobDialog-Di4LWKtR.js";

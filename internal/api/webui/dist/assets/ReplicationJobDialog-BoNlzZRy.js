@@ -1,1 +1,0 @@
-export{t as EditJobDialog,n as default}from"./ReplicationJobDialog-DqnUCq90.js";

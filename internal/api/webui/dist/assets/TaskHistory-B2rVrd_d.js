@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-_TIxzqL8.js";

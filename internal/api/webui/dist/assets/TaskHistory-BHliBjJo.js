@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-2HJR3dHH.js";

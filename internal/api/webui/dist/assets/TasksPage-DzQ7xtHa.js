@@ -1,1 +1,0 @@
-import{A as e,Zn as n}from"./frame-BRD2WCw6.js";import{t}from"./TaskHistory-_TIxzqL8.js";import{Mn as r}from"./vendor-B0jkePm4.js";var i=r();function a(){return i.jsx(e,{title:n(`Tasks`),children:i.jsx(t,{})})}export{a as default};
