@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -80,8 +81,9 @@ func (o *Custom) isMarked(mark string) bool {
 }
 
 // FollowFiles installs the chain and key that read returns, and removes their certificate once the chain is gone. If
-// they cannot be served, the current certificate stays.
-func (o *Custom) FollowFiles(read func() (chain, key []byte)) error {
+// they cannot be served, the current certificate stays. So does an uploaded or ordered one that is not older, unless
+// the files were just written: they may be left over from an earlier release or a restored backup.
+func (o *Custom) FollowFiles(read func() (chain, key []byte), justWritten bool) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	chain, key := read()
@@ -91,17 +93,31 @@ func (o *Custom) FollowFiles(read func() (chain, key []byte)) error {
 		}
 		return nil
 	}
-	cert, err := o.parse(chain, key)
+	cert, err := o.parseFiles(chain, key, justWritten)
 	if err != nil {
 		return err
 	}
 	return o.install(filesMark, cert)
 }
 
-// Check returns the reason why [Custom.Set] would refuse a chain and key.
-func (o *Custom) Check(chain, key []byte) error {
-	_, err := o.parse(chain, key)
+// CheckFiles returns the reason why [Custom.FollowFiles] does not serve a chain and key.
+func (o *Custom) CheckFiles(chain, key []byte) error {
+	_, err := o.parseFiles(chain, key, false)
 	return err
+}
+
+func (o *Custom) parseFiles(chain, key []byte, justWritten bool) (tls.Certificate, error) {
+	cert, err := o.parse(chain, key)
+	current, fromFiles := o.Leaf(), o.isMarked(filesMark)
+	switch {
+	case err != nil, fromFiles && cert.Leaf.Equal(current):
+	case time.Now().After(cert.Leaf.NotAfter):
+		err = fmt.Errorf("it expired on %s; renew it, or delete both files", cert.Leaf.NotAfter.Format(time.DateOnly))
+	case !justWritten && !fromFiles && current != nil && !cert.Leaf.NotBefore.After(current.NotBefore):
+		err = errors.New("it is not newer than the node's uploaded or ordered certificate; " +
+			"delete both files, or upload them with 'pvenode cert set --force'")
+	}
+	return cert, err
 }
 
 // PEM returns the chain and the key of an uploaded or ordered certificate, or nil.
@@ -183,6 +199,13 @@ func (o *Custom) Remove() error {
 			return err
 		}
 	}
+	return o.remove()
+}
+
+// RemoveKeepingFiles is like [Custom.Remove], but does not call DropFiles.
+func (o *Custom) RemoveKeepingFiles() error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
 	return o.remove()
 }
 

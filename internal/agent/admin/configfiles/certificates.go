@@ -2,6 +2,7 @@ package configfiles
 
 import (
 	"context"
+	"log/slog"
 	"os"
 	"path"
 
@@ -46,7 +47,7 @@ func (c *Service) Provided(file string) (data []byte) {
 // deleteProvided handles the deletion of a file that is provided and not stored.
 func (c *Service) deleteProvided(file string) error {
 	if isCustomCertificate(file) {
-		return c.Certificate.Remove()
+		return c.Certificate.RemoveKeepingFiles() // install(1) unlinks the second file after writing the first
 	}
 	return model.Errorf(configfs.ErrImmutable,
 		"this file is managed by Sauh; renew it with 'pvecm updatecerts --force'")
@@ -63,8 +64,8 @@ func (c *Service) certificateFiles() (chain, key []byte) {
 func (c *Service) Run(ctx context.Context) {
 	changed, stop := c.Cache.Subscribe(model.ConfigPrefix + c.ownFile("pveproxy-ssl."))
 	defer stop()
-	for {
-		c.serveCertificate()
+	for level := slog.LevelWarn; ; level = slog.LevelInfo { // later, an error is normal until both files are written
+		c.serveCertificate(ctx, false, level)
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -73,9 +74,9 @@ func (c *Service) Run(ctx context.Context) {
 	}
 }
 
-func (c *Service) serveCertificate() {
-	if err := c.Certificate.FollowFiles(c.certificateFiles); err != nil { // normal until both files are written
-		c.Log.Info(customChain+" is not served", "err", err)
+func (c *Service) serveCertificate(ctx context.Context, justWritten bool, level slog.Level) {
+	if err := c.Certificate.FollowFiles(c.certificateFiles, justWritten); err != nil {
+		c.Log.Log(ctx, level, customChain+" is not served", "err", err)
 	}
 }
 
@@ -85,7 +86,7 @@ func (c *Service) certificateProblem(file string) string {
 	case file == c.ownFile(customKey) && len(chain) == 0:
 		return "the key has no effect until " + customChain + " is written"
 	case file == c.ownFile(customChain):
-		if err := c.Certificate.Check(chain, key); err != nil {
+		if err := c.Certificate.CheckFiles(chain, key); err != nil {
 			return "it is not served with the present " + customKey + ": " + err.Error()
 		}
 	}

@@ -30,10 +30,12 @@ func certificateNode(t *testing.T) (n *agenttest.Node, serves func(name string) 
 	}
 }
 
-func pairFor(t *testing.T, name string) (chain, key string) {
+func pairFor(t *testing.T, name string) (chain, key string) { return pairIssuedAt(t, name, time.Now()) }
+
+func pairIssuedAt(t *testing.T, name string, at time.Time) (chain, key string) {
 	chain, key = filepath.Join(t.TempDir(), "chain"), filepath.Join(t.TempDir(), "key")
-	ca := testutil.Value(certs.NewCA("other", time.Now()))(t)
-	testutil.Must(t, testutil.Value(ca.Issue(name, nil, time.Now()))(t).Save(chain, key))
+	ca := testutil.Value(certs.NewCA("other", at))(t)
+	testutil.Must(t, testutil.Value(ca.Issue(name, nil, at))(t).Save(chain, key))
 	return string(testutil.Value(os.ReadFile(chain))(t)), string(testutil.Value(os.ReadFile(key))(t))
 }
 
@@ -85,6 +87,48 @@ func TestAnUploadReplacesTheCertificateFilesAndIsReadThroughThem(t *testing.T) {
 	testutil.Must(t, files.Delete(t.Context(), chainFile, configfs.Any))
 	if serves("b.example") || files.Provided(keyFile) != nil {
 		t.Error("the deleted certificate is served")
+	}
+}
+
+func TestLeftoverFilesReplaceOnlyAnOlderCertificate(t *testing.T) {
+	n, serves := certificateNode(t)
+	files, now := n.Member.ConfigFiles, time.Now()
+	ordered, orderedKey := pairIssuedAt(t, "ordered.example", now.AddDate(0, 0, -1))
+	stopped, cancel := context.WithCancel(t.Context())
+	cancel()
+	for want, issued := range map[string]time.Time{
+		"expired": now.AddDate(-50, 0, 0), "not newer": now.AddDate(0, 0, -2), "": now,
+	} {
+		testutil.Must(t, files.Certificate.SetFromACME([]byte(ordered+orderedKey)))
+		chain, key := pairIssuedAt(t, "left.example", issued)
+		n.Put(model.ConfigPrefix+chainFile, chain)
+		n.Put(model.ConfigPrefix+keyFile, key)
+		files.Run(stopped)
+		got, replaced := strings.Join(files.Warnings(chainFile), ""), want == ""
+		if serves("left.example") != replaced || files.Certificate.IsFromACME() == replaced ||
+			!strings.Contains(got, want) || (got == "") != replaced {
+			t.Errorf("%q: served is %v, and the warning is %q", want, serves("left.example"), got)
+		}
+	}
+}
+
+func TestFilesThatAreUnlinkedAndWrittenReplaceAnUploadEvenIfOlder(t *testing.T) {
+	n, serves := certificateNode(t)
+	files := n.Member.ConfigFiles
+	uploaded, uploadedKey := pairFor(t, "a.example")
+	testutil.Must(t, files.Certificate.Set([]byte(uploaded), []byte(uploadedKey)))
+	chain, key := pairIssuedAt(t, "b.example", time.Now().AddDate(0, 0, -1))
+	testutil.Must(t, write(n, chainFile, chain))
+	testutil.Must(t, files.Delete(t.Context(), keyFile, configfs.Any))
+	testutil.Must(t, write(n, keyFile, key))
+	if !serves("b.example") {
+		t.Fatalf("the chain's file has %q", n.Get(model.ConfigPrefix+chainFile))
+	}
+	testutil.Must(t, files.Certificate.Set([]byte(uploaded), []byte(uploadedKey)))
+	testutil.Must(t, write(n, chainFile, chain))
+	testutil.Must(t, write(n, keyFile, key))
+	if !serves("b.example") {
+		t.Errorf("without the unlink, the warnings are %q", files.Warnings(chainFile))
 	}
 }
 

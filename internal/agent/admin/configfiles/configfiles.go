@@ -264,8 +264,8 @@ func (c *Service) awaitCache(ctx context.Context, revision int64) {
 
 // afterEdit performs the same follow-up work as the API does after such a change.
 func (c *Service) afterEdit(ctx context.Context, key string, old, next []byte) {
-	if isCustomCertificate(strings.TrimPrefix(key, model.ConfigPrefix)) {
-		c.serveCertificate() // before the writer's close(2) returns
+	if key == model.ConfigPrefix+c.ownFile(customChain) || key == model.ConfigPrefix+c.ownFile(customKey) {
+		c.serveCertificate(ctx, next != nil, slog.LevelInfo) // before the writer's close(2) returns
 	}
 	if key != state.HAResourcesKey {
 		return
