@@ -68,6 +68,9 @@ func (p Provider) Keys() []string {
 }
 
 func (p Provider) check(data map[string]string) error {
+	if authType := data["KAS_Authtype"]; p.ID == "kas" && authType != "" && authType != "plain" {
+		return model.Invalidf("data", "use KAS_Authtype=plain, with the password itself in KAS_Authdata")
+	}
 	for set := range strings.SplitSeq(p.Required, " or ") {
 		if !slices.ContainsFunc(strings.Fields(set), func(key string) bool { return data[key] == "" }) {
 			return nil

@@ -13,3 +13,5 @@ func (s *Service) ProviderRecord(
 ) (func(context.Context, bool) error, error) {
 	return s.providerRecord(p, h, domain, "token", "token.thumbprint")
 }
+
+var WithoutCredentials = withoutCredentials

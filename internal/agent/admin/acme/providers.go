@@ -5,9 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/netip"
 	"net/url"
+	"os"
+	"slices"
 	"strings"
 
 	"github.com/aws/aws-sdk-go-v2/credentials"
@@ -51,6 +54,10 @@ func (s *Service) providerRecord(p acmeconf.Plugin, h *http.Client, domain, toke
 		options.RecursiveNameservers = s.d.NameServers
 	}
 	dns01.SetDefaultClient(dns01.NewClient(options))
+	// Only an alias moves the record. lego would follow a wildcard CNAME, and has no other switch for that.
+	if err := os.Setenv("LEGO_DISABLE_CNAME_SUPPORT", "true"); err != nil {
+		return nil, err
+	}
 	provider, err := newProvider(p.API, p.Data, h)
 	if err != nil {
 		return nil, withoutCredentials(p, err)
@@ -70,15 +77,17 @@ func withoutCredentials(p acmeconf.Plugin, err error) error {
 		return nil
 	}
 	const shortest = 4 // shorter values are no secrets, and occur in any text
-	text := err.Error()
+	keys := map[string]string{}
 	for key, value := range p.Data {
 		if len(value) >= shortest {
-			name := "$" + key
-			text = strings.NewReplacer(value, name, url.QueryEscape(value), name, url.PathEscape(value),
-				name).Replace(text)
+			keys[value], keys[url.QueryEscape(value)], keys[url.PathEscape(value)] = key, key, key
 		}
 	}
-	return errors.New(text + "; check the plugin's data")
+	var pairs []string // the longest first, because one value may contain another
+	for _, value := range slices.SortedFunc(maps.Keys(keys), func(a, b string) int { return len(b) - len(a) }) {
+		pairs = append(pairs, value, "$"+keys[value])
+	}
+	return errors.New(strings.NewReplacer(pairs...).Replace(err.Error()) + "; check the plugin's data")
 }
 
 // newProvider maps Proxmox VE's settings to lego's.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -16,7 +17,9 @@ import (
 
 	"github.com/miekg/dns"
 
+	"sauh.dev/sauh/internal/agent/admin/acme"
 	"sauh.dev/sauh/internal/core/acmeconf"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -73,6 +76,35 @@ func TestEachProviderGetsItsCredentialsAndNoErrorShowsThem(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestASecretThatContainsAnotherSettingIsHiddenCompletely(t *testing.T) {
+	p := acmeconf.Plugin{Data: map[string]string{"USER": "anna", "KEY": "anna-hush", "PASSWORD": "hush anna"}}
+	for range 100 { // a map has no order
+		got := acme.WithoutCredentials(p, errors.New("anna, anna-hush, hush+anna")).Error()
+		if !strings.HasPrefix(got, "$USER, $KEY, $PASSWORD;") {
+			t.Fatal(got)
+		}
+	}
+}
+
+func TestAProviderDoesNotFollowAWildcardCNAME(t *testing.T) {
+	s, api := newFixture(t, true), new(refusing)
+	p := acmeconf.Plugin{API: "dgon", Data: map[string]string{"DO_API_KEY": "hush"}}
+	change := testutil.Value(s.service.ProviderRecord(p, &http.Client{Transport: api}, "a.wild.example.test"))(t)
+	if err := change(t.Context(), true); !strings.Contains(api.requests, "_acme-challenge.a.wild") {
+		t.Errorf("%v\n%s", err, api.requests)
+	}
+}
+
+func TestALLINKLTakesOnlyAPlainPassword(t *testing.T) {
+	parse := func(authType string) error {
+		data := base64.StdEncoding.EncodeToString([]byte("KAS_Login=a\nKAS_Authdata=b\nKAS_Authtype=" + authType))
+		_, err := acmeconf.ParsePlugin(pveconf.Section{Type: "dns", ID: "dns"}.With("api", "kas").With("data", data))
+		return err
+	}
+	testutil.Must(t, parse("plain"))
+	testutil.WantErrorWith(t, parse("sha1"), model.ErrInvalid, "KAS_Authtype=plain")
 }
 
 // powerDNS serves the part of PowerDNS's API that lego uses, and passes the changes on to BIND.

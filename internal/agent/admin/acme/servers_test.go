@@ -43,6 +43,7 @@ const zone = `$TTL 60
 ns A 127.0.0.1
 n1 A 127.0.0.1
 cloud A 127.0.0.1
+*.wild CNAME n1
 _acme-challenge.delegated CNAME _acme-challenge.proofs
 `
 
