@@ -98,7 +98,7 @@ func (h *Hooks) Run(
 	}
 	if err == nil {
 		logf("%s: %s", phase, volume)
-		defer h.Locks.lend(id)()
+		defer h.Locks.lend(id, phase)()
 		// Let a shell exec the script. If the agent (the per-node daemon) did it, a hung storage would block the exec,
 		// and with it every other process start.
 		err = sys.Lines(ctx, func(line string) {

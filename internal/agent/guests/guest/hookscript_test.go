@@ -119,7 +119,10 @@ func TestTheFileCanBeWrittenWhileAHookscriptOfAStartRuns(t *testing.T) {
 			[]byte(n.Get(key)+line), configfs.Any)
 		return err
 	}
-	for i, holder := range []string{"start", "HA: start", guest.LockMigration + "n2", guest.LockBackup} {
+	const migration = guest.LockMigration + "n2"
+	for i, holder := range []string{
+		"start", "HA: start", "create", "restore", "failover", migration, guest.LockBackup,
+	} {
 		unlock := testutil.Value(n.Member.Tasks.Locks.TryLock(100, holder))(t)
 		line, conf := fmt.Sprintf("cores: %d\n", i+2), testutil.Value(n.Member.Guests.Own(100))(t).Config
 		var during error
@@ -128,7 +131,7 @@ func TestTheFileCanBeWrittenWhileAHookscriptOfAStartRuns(t *testing.T) {
 				during = appendLine(line)
 			}
 		}))
-		if want := strings.HasSuffix(holder, "start"); (during == nil) != want ||
+		if want := holder != migration && holder != guest.LockBackup; (during == nil) != want ||
 			strings.Contains(n.Get(key), line) != want {
 			t.Errorf("%s: %v, and the file has\n%s", holder, during, n.Get(key))
 		}

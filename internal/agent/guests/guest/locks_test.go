@@ -91,3 +91,20 @@ func TestTheOperationOnAGuestIsDoneWhenItsLastHolderUnlocks(t *testing.T) {
 		t.Error("a migration is not reported as one")
 	}
 }
+
+func TestAPostStopScriptSharesOnlyTheLockOfItsOwnStop(t *testing.T) {
+	l := NewLocks(LocksDeps{Released: func() {}})
+	unlock := testutil.Value(l.TryLock(100, "stop"))(t)
+	end := l.lend(100, postStop)
+	testutil.Value(l.TryLockForFile(100))(t)()
+	for _, later := range []string{"start", "stop", "restore"} {
+		unlock()
+		unlock = testutil.Value(l.TryLock(100, later))(t)
+		_, err := l.TryLockForFile(100)
+		testutil.WantErrorWith(t, err, model.ErrBusy, later)
+	}
+	end()
+	l.lend(100, postStop) // it begins only after the restore has the lock
+	_, err := l.TryLockForFile(100)
+	testutil.WantErrorWith(t, err, model.ErrBusy, "restore")
+}
