@@ -19,6 +19,9 @@ func (s *Service) CheckEdit(id model.VMID, next *pveconf.Guest) error {
 		return nil //nolint:nilerr // the edit has its own check of pending values
 	}
 	old, c := v.guests[id], changes{snap: v.Snapshot}
+	if err := v.checkVLANs(old, merged); err != nil {
+		return err
+	}
 	g := guest{id: id, nics: nicsOf(v.applied, merged)}
 	for _, l := range v.leases {
 		if l.VMID == id && !g.usesLease(l) {
@@ -33,6 +36,22 @@ func (s *Service) CheckEdit(id model.VMID, next *pveconf.Guest) error {
 		}
 		if err := v.planLease(g, nic, &c); err != nil && !nic.Down && changed {
 			return model.Invalidf(nic.Key, "%v", err)
+		}
+	}
+	return nil
+}
+
+// checkVLANs refuses new tags and trunks in any network that is not VLAN-aware, whether or not it has routed subnets.
+func (v view) checkVLANs(old guest, next *pveconf.Guest) error {
+	for _, n := range next.Nets() {
+		network, ok := v.applied.Network(n.Bridge)
+		if !ok || slices.ContainsFunc(old.nets, func(o pveconf.Net) bool {
+			return o.Key == n.Key && o.Bridge == n.Bridge && o.Tag == n.Tag && slices.Equal(o.Trunks, n.Trunks)
+		}) {
+			continue
+		}
+		if err := (sdn.NIC{Key: n.Key, Tagged: n.Tag > 0 || len(n.Trunks) > 0}).Check(network); err != nil {
+			return err
 		}
 	}
 	return nil

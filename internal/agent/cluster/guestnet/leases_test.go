@@ -184,6 +184,25 @@ func TestANICThatWouldNotReachItsGatewayIsRefused(t *testing.T) {
 	testutil.Must(t, check(nic+"net\nipconfig0: ip=10.51.0.7/24\n"))
 }
 
+func TestNewTagsNeedAVLANAwareNetworkEvenWithoutSubnets(t *testing.T) {
+	c := newCluster(t, nil)
+	c.apply(sdn.Network{Name: "plain", Zone: "z", Type: sdn.VXLAN, Tag: 1},
+		sdn.Network{Name: "trunk", Zone: "z", Type: sdn.VXLAN, Tag: 2, VLANAware: true})
+	check := func(bridge string) error {
+		config := "net0: virtio=" + macOf(100) + ",bridge=" + bridge + "\n"
+		return c.nodes["n1"].CheckEdit(100, testutil.Value(pveconf.ParseGuest([]byte(config)))(t))
+	}
+	testutil.Must(t, check("trunk,tag=5"))
+	testutil.Must(t, check("plain"))
+	testutil.WantErrorWith(t, check("plain,tag=5"), model.ErrInvalid, "has no VLANs")
+	testutil.WantErrorWith(t, check("plain,trunks=5-7"), model.ErrInvalid, "has no VLANs")
+
+	c.create("n1", 100, "a", "plain,tag=5", "") // as 0.2.0 allowed
+	testutil.Must(t, c.nodes["n1"].Ready(t.Context(), 100))
+	testutil.Must(t, check("plain,tag=5,link_down=1"))
+	testutil.WantErrorWith(t, check("plain,tag=6"), model.ErrInvalid, "has no VLANs")
+}
+
 func TestPortForwardFollowsItsNICToAnotherNetwork(t *testing.T) {
 	c := newCluster(t, nil)
 	c.apply(private("one", 1, "10.50.0.0/24"), private("other", 2, "10.51.0.0/24"),

@@ -35,6 +35,8 @@ type guest struct {
 	name      string // its DNS name, or ""
 	nics      []sdn.NIC
 	ports     []port
+	// nets are all of its NICs, current and pending, on any bridge.
+	nets []pveconf.Net
 	// unstable is set if the configuration is unreadable, or locked because it may be being replaced. The guest's
 	// leases then stay unchanged.
 	unstable bool
@@ -93,12 +95,13 @@ func guestOf(applied sdn.Applied, g state.Guest) guest {
 	if label, _, _ := strings.Cut(strings.ToLower(g.Config.Name()), "."); dnsLabel.MatchString(label) {
 		out.name = label
 	}
-	if g.Config.Template() {
-		return out
-	}
 	next, err := pending.Merged(g.Config)
 	if err != nil {
 		next = g.Config
+	}
+	out.nets = slices.Concat(g.Config.Nets(), next.Nets())
+	if g.Config.Template() {
+		return out
 	}
 	out.nics, out.ports = nicsOf(applied, g.Config), portsOf(g.ID, g.Config, next)
 	for _, nic := range nicsOf(applied, next) { // add the NICs that are pending or being hot-plugged
