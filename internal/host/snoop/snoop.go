@@ -1,6 +1,7 @@
 // Package snoop learns a guest's IPv4 address from the ARP and DHCP frames on its tap device. It sends nothing.
 //
-// The address is only as trustworthy as the guest and its network. Start reading at [Open].
+// Only an address that the guest has itself used or requested counts, because its neighbors can send it any frame.
+// Start reading at [Open].
 package snoop
 
 import (
@@ -24,19 +25,20 @@ const (
 	packetTypeAt = 0xfffff000 + 4
 )
 
-// filter keeps the guest's ARP frames, and all datagrams to the port of DHCP clients.
+// filter keeps the guest's ARP frames, and all datagrams to the ports of DHCP.
 func filter() []unix.SockFilter {
 	const load, equals = unix.BPF_LD | unix.BPF_ABS, unix.BPF_JMP | unix.BPF_JEQ
 	return []unix.SockFilter{
 		{Code: load | unix.BPF_H, K: typeAt},
 		{Code: equals, K: unix.ETH_P_ARP, Jf: 2},
 		{Code: load | unix.BPF_W, K: packetTypeAt},
-		{Code: equals, K: unix.PACKET_OUTGOING, Jt: 7, Jf: 6},
-		{Code: equals, K: unix.ETH_P_IP, Jf: 6},
+		{Code: equals, K: unix.PACKET_OUTGOING, Jt: 8, Jf: 7},
+		{Code: equals, K: unix.ETH_P_IP, Jf: 7},
 		{Code: load | unix.BPF_B, K: protocolAt},
-		{Code: equals, K: unix.IPPROTO_UDP, Jf: 4},
+		{Code: equals, K: unix.IPPROTO_UDP, Jf: 5},
 		{Code: unix.BPF_LDX | unix.BPF_B | unix.BPF_MSH, K: ipAt}, // the length of the IP header
 		{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_IND, K: ipAt + 2},
+		{Code: equals, K: dhcpv4.ServerPort, Jt: 1},
 		{Code: equals, K: dhcpv4.ClientPort, Jf: 1},
 		{Code: unix.BPF_RET, K: maxFrame},
 		{Code: unix.BPF_RET},
@@ -47,6 +49,9 @@ func filter() []unix.SockFilter {
 type Listener struct {
 	fd  int
 	mac net.HardwareAddr
+	// xid and requested are those of the guest's last DHCPREQUEST.
+	xid       dhcpv4.TransactionID
+	requested netip.Addr
 }
 
 // Open starts to listen on the tap of the NIC that has the given MAC address. It needs root. The caller closes the
@@ -89,34 +94,47 @@ const maxBatch = 1000
 func (l *Listener) Address() (last netip.Addr, err error) {
 	frame := make([]byte, maxFrame)
 	for range maxBatch {
-		n, err := unix.Read(l.fd, frame)
+		n, from, err := unix.Recvfrom(l.fd, frame, 0)
 		if errors.Is(err, unix.EAGAIN) {
 			break
 		} else if err != nil {
 			return last, err
 		}
-		if a := addressIn(frame[:n], l.mac); a.IsGlobalUnicast() {
+		link, ok := from.(*unix.SockaddrLinklayer)
+		if a := l.addressIn(frame[:n], ok && link.Pkttype != unix.PACKET_OUTGOING); a.IsGlobalUnicast() {
 			last = a
 		}
 	}
 	return last, nil
 }
 
-// addressIn returns the address that a frame of the filter shows mac to have, or the zero value.
-func addressIn(frame []byte, mac net.HardwareAddr) (a netip.Addr) {
+// addressIn returns the address that a frame of the filter shows the NIC to have, or the zero value.
+func (l *Listener) addressIn(frame []byte, fromGuest bool) (a netip.Addr) {
 	if len(frame) < arpSenderIPAt+net.IPv4len {
 		return a
 	}
 	if binary.BigEndian.Uint16(frame[typeAt:]) == unix.ETH_P_ARP {
-		if bytes.Equal(frame[arpSenderAt:arpSenderIPAt], mac) {
+		if bytes.Equal(frame[arpSenderAt:arpSenderIPAt], l.mac) {
 			a = netip.AddrFrom4([4]byte(frame[arpSenderIPAt:]))
 		}
 		return a
 	}
 	payload := frame[min(len(frame), ipAt+4*int(frame[ipAt]&0xf)+udpHeader):]
-	if m, err := dhcpv4.FromBytes(payload); err == nil && m.MessageType() == dhcpv4.MessageTypeAck &&
-		bytes.Equal(m.ClientHWAddr, mac) {
-		a, _ = netip.AddrFromSlice(m.YourIPAddr.To4())
+	m, err := dhcpv4.FromBytes(payload)
+	if err != nil || !bytes.Equal(m.ClientHWAddr, l.mac) {
+		return a
+	}
+	if fromGuest && m.MessageType() == dhcpv4.MessageTypeRequest {
+		ip := m.RequestedIPAddress()
+		if ip == nil { // a renewal
+			ip = m.ClientIPAddr
+		}
+		l.xid = m.TransactionID
+		l.requested, _ = netip.AddrFromSlice(ip.To4())
+	}
+	if m.MessageType() == dhcpv4.MessageTypeAck && m.TransactionID == l.xid &&
+		m.YourIPAddr.Equal(l.requested.AsSlice()) {
+		return l.requested
 	}
 	return a
 }
