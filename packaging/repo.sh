@@ -12,7 +12,10 @@ key=$1 days=$2 dir=$3
 shift 3
 command -v gpg >/dev/null || die "gpg is missing: run 'apt-get install gpg gpg-agent'"
 [ -n "$key" ] || die "name the signing key with REPO_SIGNER=FINGERPRINT; 'gpg --list-secret-keys' shows yours"
-[ "$(gpg --with-colons --list-secret-keys -- "$key" | grep -c '^sec:')" = 1 ] ||
+# A name can also match public keys, such as one that was replaced, so only the fingerprint is used from here on.
+secret=$(gpg --with-colons --list-secret-keys -- "$key" || true)
+fingerprint=$(printf '%s\n' "$secret" | grep -m 1 '^fpr:' | cut -d : -f 10)
+[ "$(printf '%s\n' "$secret" | grep -c '^sec:')" = 1 ] ||
 	die "'$key' does not name exactly one secret key; use a fingerprint from 'gpg --list-secret-keys'"
 case $days in '' | 0* | *[!0-9]*) die "'$days' is not a number of days; use REPO_DAYS=90" ;; esac
 [ -n "$dir" ] || die "name the repository's directory with REPO_DIR"
@@ -38,7 +41,7 @@ for deb in "$dir"/*.deb "$work"/*.deb; do
 	dpkg-deb --field "$deb"
 	printf 'Filename: ./%s\nSize: %s\nSHA256: %s\n\n' "${deb##*/}" "$(wc -c <"$deb")" "$(sum "$deb")"
 done >"$work/Packages"
-gpg --local-user "$key" --digest-algo SHA512 --clearsign >"$work/InRelease" <<END
+gpg --local-user "$fingerprint" --digest-algo SHA512 --clearsign >"$work/InRelease" <<END
 Origin: Sauh
 Label: Sauh
 Date: $(date -Ru)
@@ -46,7 +49,7 @@ Valid-Until: $expiry
 SHA256:
  $(sum "$work/Packages") $(wc -c <"$work/Packages") Packages
 END
-gpg --armor --export -- "$key" >"$work/sauh.asc"
+gpg --armor --export -- "$fingerprint" >"$work/sauh.asc"
 
 for file in "$work"/*.deb "$work/sauh.asc" "$work/Packages" "$work/InRelease"; do
 	[ ! -e "$file" ] || mv -- "$file" "$dir/"
