@@ -333,6 +333,33 @@ func TestNICsKeepTheirNames(t *testing.T) {
 	}
 }
 
+func TestPinningANICKeepsItsLinkSettings(t *testing.T) {
+	const dir, stock = "/etc/systemd/network/", "/usr/lib/systemd/network/99-default.link"
+	for _, c := range []struct{ applied, own string }{
+		{stock, ""},
+		{dir + "95-jumbo.link", dir + "95-jumbo.link"},
+		{stock, dir + "99-default.link"},
+		{stock, dir + "99-default.link.d/mtu.conf"},
+	} {
+		d := setuptest.New(t)
+		d.Write("/sys/class/net/ens4/device", "")
+		d.Write("/sys/class/net/ens4/addr_assign_type", "0")
+		udev := "ID_NET_LINK_FILE=" + c.applied + "\nID_NET_NAME_SLOT=ens4\nID_NET_NAME_PATH="
+		d.Udev = map[string]string{"ens4": udev + "enp0s4\n"}
+		if c.own != "" {
+			d.Write(c.own, "[Link]\nMTUBytes=9000\n")
+		}
+		warnings := prepare(t, d, twoNetworks())
+		d.Udev["ens4"] = udev + "enp1s4\n"
+		prepare(t, d, twoNetworks())
+		if pin := d.Files()[dir+"90-sauh-ens4.link"]; c.own == "" {
+			contains(t, pin, "\nName=ens4\nAlternativeName=enp0s4\n")
+		} else if pin != "" || !strings.Contains(warnings, "ens4 is not pinned, because "+c.own) {
+			t.Errorf("%+v: got the link file %q and the warnings %q", c, pin, warnings)
+		}
+	}
+}
+
 func TestTheRepositoryNeedsAnAddressAndAPublicKey(t *testing.T) {
 	d, publisher := setuptest.New(t), apttest.NewPublisher(t)
 	public := publisher.Run("gpg", "--armor", "--export")

@@ -38,6 +38,8 @@ type Debian struct {
 	Changes []string
 	// Units holds "is-enabled NAME" and "is-active NAME".
 	Units map[string]bool
+	// Udev holds the properties of NICs, as udevadm prints them.
+	Udev map[string]string
 	// Sabotage, if set, runs after the next reload.
 	Sabotage func() error
 	t        testing.TB
@@ -108,6 +110,8 @@ func (d *Debian) run(_ context.Context, argv ...string) ([]byte, error) {
 	switch verb := argv[1]; {
 	case argv[0] == "hostname":
 		d.Write("/proc/sys/kernel/hostname", verb)
+	case argv[0] == "udevadm":
+		return []byte(d.Udev[filepath.Base(argv[len(argv)-1])]), nil
 	case verb == "cat" || verb == "show":
 		return nil, nil
 	case strings.HasPrefix(verb, "is-") && d.Units[verb+" "+argv[2]]:
