@@ -22,6 +22,10 @@ const cpuModelQuery = `{"execute":"qmp_capabilities"}
 {"execute":"quit"}
 `
 
+// svmFeatures are QEMU's names for the bits of CPUID leaf 0x8000000A, which a guest without svm does not see.
+const svmFeatures = "npt lbrv svm-lock nrip-save tsc-scale vmcb-clean flushbyasid decodeassists pause-filter " +
+	"pfthreshold avic v-vmsave-vmload vgif vnmi svme-addr-chk"
+
 // HostCPU is the CPU that a guest with the model host or max gets on a node. The zero value means that it is unknown.
 type HostCPU struct {
 	Vendor string `json:"vendor"`
@@ -49,7 +53,8 @@ func (c HostCPU) CheckMoveTo(target HostCPU, arg string) error {
 			flags[0], c.Vendor, target.Vendor)
 	}
 	lacks := slices.DeleteFunc(cpu.Lacking(c.Features, target.Features), func(f string) bool {
-		return slices.Contains(flags, "-"+f) || strings.HasPrefix(f, "vmx-") && slices.Contains(flags, "-vmx")
+		return slices.Contains(flags, "-"+f) || strings.HasPrefix(f, "vmx-") && slices.Contains(flags, "-vmx") ||
+			slices.Contains(strings.Fields(svmFeatures), f) && slices.Contains(flags, "-svm")
 	})
 	if len(lacks) > 0 {
 		return fmt.Errorf("the guest has cpu: %s, and the target's CPUs lack %s", flags[0], strings.Join(lacks, ", "))

@@ -99,6 +99,7 @@ func TestGuestReportsCPUFeaturesAndDirtyRate(t *testing.T) {
 
 func TestTheHostModelMovesOnlyToACPUWithAllItsFeatures(t *testing.T) {
 	intel := func(features string) HostCPU { return HostCPU{"GenuineIntel", strings.Fields(features)} }
+	amd := func(features string) HostCPU { return HostCPU{"AuthenticAMD", strings.Fields(features)} }
 	newer, older := intel("aes amx-tile vmx vmx-ept"), intel("aes vmx vmx-ept")
 	for _, c := range []struct {
 		from, to  HostCPU
@@ -109,6 +110,9 @@ func TestTheHostModelMovesOnlyToACPUWithAllItsFeatures(t *testing.T) {
 		{older, HostCPU{"AuthenticAMD", older.Features}, "host", "are from AuthenticAMD"},
 		{older, intel("aes"), "host", "lack vmx, vmx-ept"},
 		{older, intel("aes"), "host,-vmx", "<nil>"},
+		{amd("aes npt svm vgif"), amd("aes npt svm"), "host", "lack vgif"},
+		{amd("aes npt svm vgif"), amd("aes"), "host,-svm", "<nil>"},
+		{amd("aes npt svm vaes"), amd("aes"), "host,-svm", "lack vaes"},
 		{older, newer, "host", "<nil>"},
 		{newer, older, "Icelake-Server,enforce", "<nil>"},
 		{HostCPU{}, older, "host", "<nil>"},
