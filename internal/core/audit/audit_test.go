@@ -9,6 +9,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/core/audit"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 const vm = "config/nodes/n1/qemu-server/100.conf"
@@ -131,6 +132,21 @@ func TestScrubRemovesWhatLooksSecret(t *testing.T) {
 	} {
 		if got := audit.Scrub(text); got != want {
 			t.Errorf("got  %s\nwant %s", got, want)
+		}
+	}
+}
+
+func TestKnownSecretsDoNotDisguiseOthers(t *testing.T) {
+	known := audit.Secrets{}
+	known.AddFile(model.ConfigPrefix+"priv/ca.key",
+		[]byte("-----BEGIN EC PRIVATE KEY-----\nours\n-----END EC PRIVATE KEY-----"))
+	known.AddText("token=password\nsecret=https://hooks.example/T0")
+	for _, text := range []string{
+		"-----BEGIN EC PRIVATE KEY-----\nleaked\n-----END EC PRIVATE KEY-----", "password=leaked",
+		"https://hooks.example/T0/leaked", "cut\n" + strings.Repeat("leaked00", 8) + "\n",
+	} {
+		if got := known.Scrubber()(text); strings.Contains(got, "leaked") {
+			t.Errorf("%q becomes %q", text, got)
 		}
 	}
 }

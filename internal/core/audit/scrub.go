@@ -19,11 +19,12 @@ var (
 	// credential matches the secrets that can be recognized by their form: private keys, password hashes, tickets, join
 	// keys, Ceph's keys and HTTP credentials.
 	credential = regexp.MustCompile(`-----BEGIN [A-Z ]*PRIVATE KEY-----(?s:.*?-----END [A-Z ]*-----|[^\n]*)|` +
+		`(?m:^[A-Za-z0-9+/]{64,70}$)|` + // a line of a key whose start is missing
 		`\$(?:\d[a-z]?|y|gy|argon2\w*)\$\S+|PVE[A-Z]*:\S+::\S+|sauh1-\S{16,}|AQ[A-Za-z0-9+/]{36}==|` +
 		`(?:Bearer|Basic) [\w.~+/=-]{8,}`)
-	// labeled matches a value whose name says that it is secret.
-	labeled = regexp.MustCompile(`(?i)((?:passw(?:or)?d|passphrase|secret|token|ticket|cookie|(?:api|[-_])key)=|` +
-		`(?:passw(?:or)?d|passphrase|secret|authorization)"?: +)` + quotedOrWord)
+	// labeled matches a value whose name says that it is secret, or was itself hidden.
+	labeled = regexp.MustCompile(`(?i)((?:passw(?:or)?d|passphrase|secret|token|ticket|cookie|(?:api|[-_])key|` +
+		`\(hidden\))=|(?:passw(?:or)?d|passphrase|secret|authorization)"?: +)` + quotedOrWord)
 	// address matches a URL. Its path and query are the secret of many webhooks and downloads.
 	address = regexp.MustCompile(`(://)(?:[^\s/"]*@)?([^\s/?#"]*)([/?#][^\s"]+)?`)
 	// loggedParam matches a request's parameter in the agent's log.
@@ -43,14 +44,18 @@ func Scrub(text string) string {
 		}
 		return param
 	})
-	text = address.ReplaceAllStringFunc(text, func(u string) string {
+	return labeled.ReplaceAllString(onlyHosts(text), "${1}"+Hidden)
+}
+
+// onlyHosts leaves only the scheme and the host of each URL.
+func onlyHosts(text string) string {
+	return address.ReplaceAllStringFunc(text, func(u string) string {
 		m := address.FindStringSubmatch(u)
 		if m[3] != "" {
 			return m[1] + m[2] + "/" + Hidden
 		}
 		return m[1] + m[2]
 	})
-	return labeled.ReplaceAllString(text, "${1}"+Hidden)
 }
 
 // minSecret is the length of the shortest secret that is searched for. Shorter ones would match ordinary words.
@@ -61,7 +66,7 @@ type Secrets map[string]bool
 
 // AddFile adds the hidden values of a configuration file, except for comments.
 func (s Secrets) AddFile(key string, data []byte) {
-	private := strings.HasPrefix(key, model.ConfigPrefix+"priv/")
+	private := strings.HasPrefix(key, model.ConfigPrefix+"priv/") || strings.HasSuffix(key, ".key")
 	for _, settings := range parse(key, data).settings {
 		for _, one := range settings {
 			switch {
@@ -100,7 +105,7 @@ func (s Secrets) add(value string, decode bool) {
 		}
 	}
 	for _, part := range parts {
-		if len(part) < minSecret || strings.HasPrefix(part, "-----") { // Scrub needs the markers of a private key
+		if len(part) < minSecret || strings.Contains(part, "-----") { // Scrub needs the markers of a private key
 			continue
 		}
 		quoted := strconv.Quote(part)
@@ -111,7 +116,8 @@ func (s Secrets) add(value string, decode bool) {
 	}
 }
 
-// Scrubber returns a function that replaces these secrets, and then applies [Scrub].
+// Scrubber returns a function that replaces these secrets, and applies [Scrub]. Keys and URLs come first, because
+// a secret that is part of one would make the rest unrecognizable.
 func (s Secrets) Scrubber() func(text string) string {
 	var pairs []string
 	longestFirst := func(a, b string) int { return cmp.Compare(len(b), len(a)) }
@@ -119,5 +125,7 @@ func (s Secrets) Scrubber() func(text string) string {
 		pairs = append(pairs, secret, Hidden)
 	}
 	known := strings.NewReplacer(pairs...)
-	return func(text string) string { return Scrub(known.Replace(text)) }
+	return func(text string) string {
+		return Scrub(known.Replace(onlyHosts(credential.ReplaceAllString(text, Hidden))))
+	}
 }

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/audit"
 	"sauh.dev/sauh/internal/core/crypt"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/notify"
@@ -75,14 +76,16 @@ func withoutWebhookTokens(file []byte) []byte {
 	})
 }
 
-// withoutSecrets removes credentials and the copies of snippets. Containers' environment variables stay, without which
-// they would not work as before, and so does the list of users with a second factor.
+// withoutSecrets removes credentials, the audit trail, and the copies of snippets and task logs. Containers'
+// environment variables stay, without which they would not work as before, and so does the list of users with a second
+// factor.
 func withoutSecrets(d dump.Dump) dump.Dump {
 	d.NoSecrets = true
 	factors, known := factorsWithoutSecrets(d)
 	d.KVs = slices.DeleteFunc(slices.Clone(d.KVs), func(kv store.KV) bool {
 		return path.Ext(kv.Key) == ".key" && hasPrefix(kv.Key, model.ConfigPrefix) || kv.Key != state.CACertKey &&
-			hasPrefix(kv.Key, model.ConfigPrefix+"priv/", model.JoinPrefix, fencing.HeartbeatKey, snippets.Prefix)
+			hasPrefix(kv.Key, model.ConfigPrefix+"priv/", model.JoinPrefix, fencing.HeartbeatKey, snippets.Prefix,
+				audit.Prefix, audit.TaskLogPrefix)
 	})
 	for i, kv := range d.KVs {
 		switch path.Base(kv.Key) { // the base name also matches the last valid copy of the file, which HA keeps

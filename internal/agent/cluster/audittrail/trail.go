@@ -203,7 +203,9 @@ func (t *Trail) Run(ctx context.Context) {
 
 // flush writes the queue. Only Run calls it.
 func (t *Trail) flush(ctx context.Context) error {
-	for batch := range slices.Chunk(t.waiting(), batchKeys) {
+	for rest := t.waiting(); len(rest) > 0; {
+		batch := firstBatch(rest)
+		rest = rest[len(batch):]
 		var txn store.Txn
 		for _, op := range batch {
 			if _, written := t.Cache.Snapshot().Get(op.Key); !written { // by an attempt with an unknown outcome
@@ -220,6 +222,18 @@ func (t *Trail) flush(ctx context.Context) error {
 		t.mu.Unlock()
 	}
 	return nil
+}
+
+// firstBatch returns as many of the entries as one transaction can safely take.
+func firstBatch(all []store.Op) []store.Op {
+	const batchBytes = 256 << 10
+	size := 0
+	for i, op := range all {
+		if size += len(op.Value); i == batchKeys || i > 0 && size > batchBytes {
+			return all[:i]
+		}
+	}
+	return all
 }
 
 // Entries returns what reader may see of the selected entries, newest first. It needs no quorum.

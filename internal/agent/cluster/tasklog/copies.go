@@ -112,7 +112,7 @@ func (c *Copies) copyAll(ctx context.Context) (running bool, err error) {
 		old, _ := storecache.Get[taskCopy](c.Cache.Snapshot(), keyOf(t)) // an unreadable record is replaced too
 		lines, total, _ := c.Tasks.TaskLog(ctx, t.UPID, 0, 0)            // a task that has just been dropped has none
 		if old.Revision == 0 || old.Value.Total != total || old.Value.Task.End != t.End {
-			t.Progress, t.Rounds = nil, nil
+			t.Progress, t.Rounds, t.ExitStatus = nil, nil, audit.Scrub(t.ExitStatus)
 			value := state.MustJSON(taskCopy{t, shortened(lines), total})
 			due = append(due, store.KV{Key: keyOf(t), Value: value, ModRevision: old.Revision})
 		}
@@ -135,7 +135,8 @@ func (c *Copies) copyAll(ctx context.Context) (running bool, err error) {
 	return running, audittrail.Trim(ctx, c.Store, c.Cache, audit.TaskLogPrefix, c.limit)
 }
 
-// shortened returns the first line of a log, and as many of the last ones as fit into a copy.
+// shortened returns the first line of a log, and as many of the last ones as fit into a copy. It hides what
+// looks secret, because the store is also in backups.
 func shortened(log []api.LogLine) (lines []string) {
 	size := 0
 	for i, l := range slices.Backward(log) {
@@ -147,8 +148,11 @@ func shortened(log []api.LogLine) (lines []string) {
 		}
 		lines = append(lines, text)
 	}
+	if len(lines) == 0 {
+		return nil
+	}
 	slices.Reverse(lines)
-	return lines
+	return strings.Split(audit.Scrub(strings.Join(lines, "\n")), "\n")
 }
 
 // Online reports whether a node renews its lease.
