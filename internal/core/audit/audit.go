@@ -24,7 +24,7 @@ const (
 // Hidden stands for a value that may be secret, or that the reader may not see.
 const Hidden = "(hidden)"
 
-// FromFile, followed by a node's name, is the source of a change that was written to its mounted configuration.
+// FromFile and a node's name are the source of a change that was written to its mounted configuration.
 const FromFile = "file@"
 
 // The results of a request. Error texts are not recorded, because they can quote a secret.

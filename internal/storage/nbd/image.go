@@ -80,7 +80,7 @@ func startServer(
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	if err := cmd.Start(); err != nil {
-		conns[0].Close()
+		_ = conns[0].Close()
 		return nil, fmt.Errorf("run qemu-nbd: %w", err)
 	}
 	socket.Close() // otherwise the exit of qemu-nbd goes unnoticed

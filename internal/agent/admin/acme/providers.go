@@ -125,7 +125,7 @@ func newProvider(api string, d map[string]string, h *http.Client) (challenge.Pro
 		return godaddy.NewDNSProviderConfig(c)
 	case "hetzner", "hetznercloud":
 		c := hetzner.NewDefaultConfig()
-		c.HTTPClient, c.APIToken, c.APIKey = h, d["HETZNER_TOKEN"], d["HETZNER_Token"]
+		c.HTTPClient, c.APIToken, c.APIKey = h, d["HETZNER_TOKEN"], d["HETZNER_Token"] //nolint:staticcheck // old API
 		return hetzner.NewDNSProviderConfig(c)
 	case "hostinger":
 		c := hostinger.NewDefaultConfig()
