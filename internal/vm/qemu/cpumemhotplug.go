@@ -28,6 +28,9 @@ const (
 	// must lie within the CPU's address space.
 	addressBits = 40
 	narrowBits  = 38
+	// fittedBits is the width on a host with fewer than addressBits. QEMU refuses less, because it reserves 1 GiB for
+	// each of the dimmSlots.
+	fittedBits = 39
 )
 
 // setHotplug enables CPU and memory hotplug according to the hotplug option. It must run after setVCPUs and before
@@ -40,7 +43,7 @@ func (s *Spec) setHotplug(g *pveconf.Guest, h Host) {
 			s.addNote("hotplug: memory hotplug is disabled for this guest: %s", why)
 		} else {
 			s.MaxMemoryMiB = maxMemoryMiB(g.CPU())
-			s.fitAddressSpace(g.MemoryMiB(), h.AddressBits)
+			s.fitAddressSpace(g, h.AddressBits)
 		}
 	}
 	if s.HasCPUOrMemoryHotplug() {
@@ -51,12 +54,15 @@ func (s *Spec) setHotplug(g *pveconf.Guest, h Host) {
 
 // fitAddressSpace lowers the maximum memory to what the host's CPU can address, as Proxmox VE does. The 64-bit PCI
 // window lies above that maximum, and QEMU does not check it against the host.
-func (s *Spec) fitAddressSpace(memoryMiB int64, hostBits int) {
-	if s.Accel != KVM || hostBits == 0 {
+// The width becomes part of the CPU, from which [savedMaxMemoryMiB] recovers the maximum. A configured width is kept.
+func (s *Spec) fitAddressSpace(g *pveconf.Guest, hostBits int) {
+	limit := memoryWithin(fittedBits)
+	if s.Accel != KVM || hostBits == 0 || hostBits >= addressBits || g.CPU().PhysBits != "" || s.MaxMemoryMiB <= limit {
 		return
 	}
-	if limit := memoryWithin(hostBits); memoryMiB <= limit {
-		s.MaxMemoryMiB = min(s.MaxMemoryMiB, limit)
+	if g.MemoryMiB() <= limit {
+		s.MaxMemoryMiB = limit
+		s.CPU += fmt.Sprintf(",phys-bits=%d", fittedBits)
 	} else {
 		s.addNote("hotplug: this node's CPU has only %d address bits; if devices fail in the guest, remove memory "+
 			"from hotplug", hostBits)
@@ -76,6 +82,20 @@ func maxMemoryMiB(c pveconf.CPU) int64 {
 		bits = narrowBits
 	}
 	return memoryWithin(bits)
+}
+
+// savedMaxMemoryMiB returns the maximum memory of a guest that ran under KVM with the -cpu value arg.
+func savedMaxMemoryMiB(arg string) int64 {
+	options := strings.Split(arg, ",")
+	c := pveconf.CPU{Type: options[0]}
+	for _, o := range options {
+		if bits, ok := strings.CutPrefix(o, "phys-bits="); ok {
+			c.PhysBits = bits
+		} else if o == "host-phys-bits=on" {
+			c.PhysBits = "host"
+		}
+	}
+	return maxMemoryMiB(c)
 }
 
 // memoryHotplugBlocker returns why g cannot use memory hotplug, or "" if it can.

@@ -153,3 +153,23 @@ func TestHotpluggedMemoryFitsTheHostsAddressSpace(t *testing.T) {
 		t.Errorf("this machine has %d address bits", bits)
 	}
 }
+
+func TestAMemoryStateKeepsItsMaximumMemoryOnAnyNode(t *testing.T) {
+	const conf = "machine: pc-i440fx-9.2\nnuma: 1\nhotplug: memory\nmemory: 2048\ncpu: "
+	for _, options := range []string{"qemu64", "host", "qemu64,phys-bits=42", "qemu64,phys-bits=host"} {
+		g := testutil.Value(
+			pveconf.ParseGuest([]byte(conf + options + "\n")),
+		)(t)
+		// 0 is like 0.2.0, which ignored the width
+		for _, bits := range [][2]int{{39, 46}, {46, 39}, {36, 46}, {0, 39}} {
+			from, to := narrowNode{bits: bits[0]}, narrowNode{bits: bits[1]}
+			saved := testutil.Value(FromConfig(t.Context(), 100, g, "/run", KVM, from))(t)
+			fresh := testutil.Value(FromConfig(t.Context(), 100, g, "/run", KVM, to))(t)
+			got := testutil.Value(fresh.ForSavedState(t.Context(), saved.Machine, saved.CPU, to))(t)
+			if got.MaxMemoryMiB != saved.MaxMemoryMiB || got.MaxMemoryMiB == 0 {
+				t.Errorf("%s, %d bits: saved with %d MiB, resumed with %d",
+					options, bits, saved.MaxMemoryMiB, got.MaxMemoryMiB)
+			}
+		}
+	}
+}

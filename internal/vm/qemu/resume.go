@@ -12,8 +12,8 @@ import (
 func IsProxmoxVEMachine(machine string) bool { return pveSuffix.MatchString(machine) }
 
 // ForSavedState adapts s, which was built from a configuration, to a saved memory state: it uses the machine type,
-// layout and CPU from the time of the save. The process waits for the state as for an incoming migration. ForSavedState
-// fails if this node does not support the machine type.
+// layout, CPU and maximum memory from the time of the save. The process waits for the state as for an incoming
+// migration. ForSavedState fails if this node does not support the machine type.
 func (s Spec) ForSavedState(ctx context.Context, machine, cpu string, r Resolver) (Spec, error) {
 	if IsProxmoxVEMachine(machine) {
 		return Spec{}, model.Errorf(model.ErrInvalid, "the guest's memory state was saved by Proxmox VE and cannot "+
@@ -38,6 +38,10 @@ func (s Spec) ForSavedState(ctx context.Context, machine, cpu string, r Resolver
 	s.Machine, s.Incoming, s.Paused = machine, true, true
 	if cpu != "" {
 		s.CPU = cpu
+		if s.Accel == KVM && s.MaxMemoryMiB > 0 { // the node that started the guest may have had another address width
+			s.MaxMemoryMiB = savedMaxMemoryMiB(cpu)
+			s.disableVhostIfUnusable(r.Host())
+		}
 	}
 	return s, nil
 }
