@@ -19,6 +19,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/backup/repo/repotest"
 	"sauh.dev/sauh/internal/backup/worker"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
@@ -204,7 +205,13 @@ func TestBrowserReportsWorkerExit(t *testing.T) {
 	_, err := hung.Browse(t.Context(), backup.Location{Storage: "nas"}, archiveName, backup.BrowseOptions{})
 	testutil.WantErrorWith(t, err, model.ErrUnavailable, "nas")
 
+	at := backup.Location{Repository: new(repotest.Directory(t, ""))}
+	testutil.Must(t, worker.Local{}.Init(t.Context(), at))
+	withDisks := testutil.Value(worker.Local{}.Backup(t.Context(), at, backup.Request{
+		Type: backup.VM, VMID: 100, Time: time.Unix(1, 0), Disks: []backup.Disk{{Device: "drive-scsi0"}},
+		Exports: map[string]backup.Export{"drive-scsi0": {Data: []byte("disk")}},
+	}))(t)
 	t.Setenv("PATH", dir)
-	_, err = p.Browse(t.Context(), backup.Location{Repository: &backup.Repository{}}, "", backup.BrowseOptions{})
+	_, err = p.Browse(t.Context(), at, withDisks.Info.Name, backup.BrowseOptions{})
 	testutil.WantErrorWith(t, err, model.ErrUnavailable, "apt install --no-install-recommends guestfish")
 }

@@ -22,7 +22,7 @@ func TestCertificateIsReusedWhileValidForTheNode(t *testing.T) {
 		"a restart":       {config: first, later: time.Hour, kept: true},
 		"another address": {config: nodeconfig.Config{Node: "n1", Mgmt: "192.0.2.2", Cluster: "fd00::1"}},
 		"another name":    {config: nodeconfig.Config{Node: "n2", Mgmt: "192.0.2.1", Cluster: "fd00::1"}},
-		"an earlier date": {config: first, later: -24 * time.Hour},
+		"an earlier date": {config: first, later: -48 * time.Hour},
 		"its expiry":      {config: first, later: 825 * 24 * time.Hour},
 		"a damaged key":   {config: first, damaged: true},
 	} {

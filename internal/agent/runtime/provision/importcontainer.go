@@ -129,6 +129,9 @@ func (containerPlanner) checkStorage(p *importPlan, r pveimport.Reference, stora
 	if r.Kind != pveimport.Disk {
 		return nil
 	}
+	if pveconf.IsSubvolume(r.Volume) && p.set.TypeOf(storageName).Name != "zfspool" {
+		return model.Errorf(model.ErrInvalid, "%s is a subvolume, which only a ZFS storage can hold", r.Volume)
+	}
 	return p.set.Accepts(storageName, storage.RootDir)
 }
 
