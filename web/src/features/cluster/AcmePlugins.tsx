@@ -30,10 +30,11 @@ const base64 = (text: string) => btoa(String.fromCodePoint(...new TextEncoder().
 
 function PluginDialog({ stored }: { stored?: ACMEPlugin }) {
   const root = useIsRoot();
+  const types = { ...(stored?.api && { [stored.api]: stored.api }), ...apiNames() };
   const form = useForm({
     initialValues: {
       id: stored?.plugin ?? "",
-      api: stored?.api === "hook" ? "hook" : "nsupdate",
+      api: stored?.api ?? "nsupdate",
       data: "",
       "validation-delay": stored?.["validation-delay"] ?? defaultDelay,
     },
@@ -55,7 +56,7 @@ function PluginDialog({ stored }: { stored?: ACMEPlugin }) {
       {!stored && <TextInput data-autofocus label={t("Name")} {...form.getInputProps("id")} />}
       <NativeSelect
         label={t("Type")}
-        data={Object.entries(apiNames()).map(([value, label]) => ({
+        data={Object.entries(types).map(([value, label]) => ({
           value,
           label,
           disabled: value === "hook" && !root,

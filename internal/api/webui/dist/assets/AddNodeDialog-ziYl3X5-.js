@@ -1,1 +1,0 @@
-export{t as default}from"./AddNodeDialog-qUPF5V0V.js";

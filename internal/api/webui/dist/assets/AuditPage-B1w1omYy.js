@@ -1,0 +1,1 @@
+import{A as e,Zn as n}from"./frame-Bk6g5cRa.js";import{t}from"./AuditTrail-CL3SmTDn.js";import{Mn as r}from"./vendor-B0jkePm4.js";var i=r();function a(){return i.jsx(e,{title:n(`Audit trail`),children:i.jsx(t,{})})}export{a as default};

@@ -1,1 +1,0 @@
-import{A as e,Zn as n}from"./frame-DMkumbc2.js";import{t}from"./AuditTrail-_p0VqLL8.js";import{Mn as r}from"./vendor-B0jkePm4.js";var i=r();function a(){return i.jsx(e,{title:n(`Audit trail`),children:i.jsx(t,{})})}export{a as default};

@@ -1,1 +1,0 @@
-export{t as default}from"./AuditTrail-_p0VqLL8.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./AuditTrail-CL3SmTDn.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./HaResourceDialog-Dtr6u4uc.js";

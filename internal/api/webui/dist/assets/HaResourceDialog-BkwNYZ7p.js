@@ -1,1 +1,0 @@
-export{t as default}from"./HaResourceDialog-Cg7TsOrG.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./MaintenanceButton-BB6Gwh12.js";

@@ -1,0 +1,1 @@
+export{n as ProgressView,t as default,r as useMigrationTask}from"./MigrationProgress-DC4D53lr.js";

@@ -1,1 +1,0 @@
-export{n as ProgressView,t as default,r as useMigrationTask}from"./MigrationProgress-CS7kEgOk.js";

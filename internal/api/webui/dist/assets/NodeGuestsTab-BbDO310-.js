@@ -1,1 +1,0 @@
-import{t}from"./GuestList-Uz2PEVt6.js";import{Mn as e}from"./vendor-B0jkePm4.js";var n=e();function r({node:e}){return n.jsx(t,{node:e})}export{r as default};

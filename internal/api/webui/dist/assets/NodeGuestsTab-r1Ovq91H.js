@@ -1,0 +1,1 @@
+import{t}from"./GuestList-wjpZk0Cd.js";import{Mn as e}from"./vendor-B0jkePm4.js";var n=e();function r({node:e}){return n.jsx(t,{node:e})}export{r as default};

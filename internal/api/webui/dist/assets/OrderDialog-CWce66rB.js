@@ -1,0 +1,1 @@
+export{t as default}from"./OrderDialog-j8J03QPC.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-CBbRQRV2.js";

@@ -1,1 +1,0 @@
-export{t as LimitFields,n as QuotaDialog,r as default,i as limitParams,a as limitValues,o as quotaColumns}from"./Quotas-Bueiwz6a.js";

@@ -1,0 +1,1 @@
+export{t as LimitFields,n as QuotaDialog,r as default,i as limitParams,a as limitValues,o as quotaColumns}from"./Quotas-6NVD9ylz.js";

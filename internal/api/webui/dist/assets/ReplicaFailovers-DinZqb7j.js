@@ -1,1 +1,0 @@
-export{t as default}from"./ReplicaFailovers-D0a1exYA.js";

@@ -1,1 +1,0 @@
-export{t as EditJobDialog,n as default}from"./ReplicationJobDialog-Di4LWKtR.js";

@@ -1,0 +1,1 @@
+export{t as EditJobDialog,n as default}from"./ReplicationJobDialog-BLjF770k.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-2HJR3dHH.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-BIFTHU52.js";

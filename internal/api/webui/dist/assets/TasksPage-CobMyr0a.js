@@ -1,1 +1,0 @@
-import{A as e,Zn as n}from"./frame-DMkumbc2.js";import{t}from"./TaskHistory-2HJR3dHH.js";import{Mn as r}from"./vendor-B0jkePm4.js";var i=r();function a(){return i.jsx(e,{title:n(`Tasks`),children:i.jsx(t,{})})}export{a as default};

@@ -1,0 +1,1 @@
+import{Bn as e}from"./frame-Bk6g5cRa.js";var t=`/cluster/sdn`,n=`/sauh/sdn`,r=e=>`/sdn/zones/${e.zone}/${e.name}`,i=()=>e(`${n}/networks`),a=()=>e(`${t}/ipams/pve/status`),o=t=>e(`${n}/forwards`,{vmid:t});export{o as a,a as i,r as n,i as o,n as r,t};
