@@ -74,8 +74,8 @@ for deb in *.deb; do
 	printf 'Filename: ./%s\nSize: %s\nSHA256: %s\n\n' $deb $(wc -c <$deb) $(sha256sum <$deb | cut -c-64)
 done >Packages`
 
-// The image is as bare as the publisher's, and the network is that of a new installation: a bridge with somebody else's
-// DHCP server. That server names no router, so the VM has no reason to talk to its node.
+// Like the publisher's, the image has no guest agent. The network is that of a new installation: a bridge with an
+// external DHCP server. That server names no router, so the VM has no reason to talk to its node.
 func TestAnImageWithoutAGuestAgentIsLaunchedOnABridge(t *testing.T) {
 	disk := testutil.Value(osimage.Debian(t.Context(), osimage.Options{Release: "13"}))(t)
 	r := open(t)

@@ -65,7 +65,7 @@ type Options struct {
 const GuestAgent = "qemu-guest-agent"
 
 // debianPackages returns the packages for a VM that is reachable by SSH and serial console. Like Debian's own cloud
-// image, for which it stands in tests, it has no guest agent. Image sources, also the lab's, add [GuestAgent].
+// image, which it replaces in tests, it has no guest agent. Image sources, also the lab's, add [GuestAgent].
 func debianPackages() []string {
 	return []string{
 		"linux-image-cloud-amd64", "initramfs-tools", "grub2-common", "grub-pc-bin", "grub-efi-amd64-bin",
